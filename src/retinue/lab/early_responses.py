@@ -18,15 +18,22 @@ from statistics import mean
 from typing import NamedTuple
 
 EXERCISE_FOLLOWERS = 5
-"""The number of followers in the exercise. A list of this many followers counts as complete."""
+"""The number of followers in the students' exercise.
+
+A user who lists this many followers is taken to have listed all of them.
+"""
 MOST_WRITES = 36
-"""The number of writes to make once one write has had too few copies."""
+"""The most writes that a probe for early responses makes; it goes on to so many once one is on too few followers."""
 FEWEST_WRITES, FEWEST_SHORT = 24, 5
-"""The number of writes that must show a pattern, and the number that must still show it after the grace period."""
+"""The least evidence for a proof of early responses, in writes.
+
+`FEWEST_WRITES` must show one of the two patterns that the module describes, and `FEWEST_SHORT` must still be on too few
+followers after `GRACE_MS`.
+"""
 GRACE_MS = 150.0
 """The grace period in which a follower must show a write that it has confirmed. It is longer if reads are slow."""
 HASTY_SHARE = 1 / 3
-"""Responses have not waited for the quorum if they take less than this share of the quorum's expected delay."""
+"""The share of a quorum's expected delay below which the mean latency shows that the leader does not wait for it."""
 
 
 class Acknowledged(NamedTuple):
@@ -36,7 +43,10 @@ class Acknowledged(NamedTuple):
     holders: Sequence[str]
     """The followers that had the write right after the response."""
     later_copies: int
-    """How many followers had the write after the grace period, or right after the response if that met the quorum."""
+    """How many followers had the write at a second count, after a grace period.
+
+    If the count right after the response already met the quorum, this is that count.
+    """
 
     @property
     def copies(self) -> int:

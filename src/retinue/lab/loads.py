@@ -22,7 +22,7 @@ def new_key_prefix(target: Target) -> str:
 
 
 async def closed_loop[T](requests: Iterable[T], clients: int, send: Callable[[T], Awaitable[object]]) -> None:
-    """`send` the requests from this many clients, each with one request in flight."""
+    """Call `send` with each of the requests, from this many concurrent clients, each with one request in flight."""
     waiting = iter(requests)
 
     async def client() -> None:

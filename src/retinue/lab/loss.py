@@ -44,7 +44,7 @@ class Fate(enum.StrEnum):
     KEPT = "kept"
     LOST = "lost"
     REFUSED = "take-over refused"
-    """No node takes over, because the write could be lost."""
+    """No node takes over from the failed leader, because the acknowledged write could be lost."""
 
 
 class Losses(msgspec.Struct, frozen=True, kw_only=True):
@@ -73,7 +73,10 @@ async def lose(engine: str, parent: Path) -> Losses:
 
 
 async def _acknowledge(target: Target, settings: ExperimentSettings) -> None:
-    """Replicate one value everywhere, then write a second that only the nearest replica has when acknowledged."""
+    """Make the write whose survival is tested: only the nearest replica has it when it is acknowledged.
+
+    Before that, an older value is replicated to all nodes.
+    """
     await _write(target, BEFORE)
     for node in target.nodes[1:]:
         await _value_at(target, node)
@@ -121,9 +124,10 @@ async def _on_engine(
 
 
 async def _on_retinue(settings: ExperimentSettings, parent: Path) -> tuple[dict[Successor, Fate], str]:
-    """Run the scenario on retinue. Returns the fates, and the error message if a take-over was refused.
+    """Run the failovers on retinue. Returns the write's fate under each successor, and any refused take-over's error.
 
-    The case without the most advanced follower comes first, because a take-over replicates the write to all nodes.
+    The case in which the most advanced follower is down comes first, because a take-over replicates the write to all
+    nodes.
     """
     fates, refusal = {}, ""
     async with local_cluster(ExperimentSettings(followers=settings.followers), parent, write_quorum=1) as target:

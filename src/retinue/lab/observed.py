@@ -46,7 +46,10 @@ class Observed:
         return RecordingClient(name, self, self.history, self._timeout_ms)
 
     def mix(self, number: int, retry_ms: float) -> OperationMix:
-        """The operations of one client. Half of the clients retry for `retry_ms`; half read with session tokens."""
+        """The mix of operations for the client with this number.
+
+        Half of the clients retry for `retry_ms`, and half read with session tokens.
+        """
         target = self._target
         levels = (Level.STRONG, Level.COMMITTED) if target.sessions else (Level.COMMITTED,)
         return OperationMix(

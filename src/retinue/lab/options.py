@@ -30,7 +30,7 @@ class Delivery(enum.StrEnum):
     """The delivery order of the links, which decides the theory that applies."""
 
     INDEPENDENT = "independent"
-    """Each entry has its own delay."""
+    """Each replicated entry has its own delay, so entries can overtake each other."""
     IN_ORDER = "in-order"
     """Like one TCP connection: a late entry blocks the next."""
     UNKNOWN = "unknown"
@@ -75,7 +75,7 @@ class NetworkConditions(LinkConditions, frozen=True):
 
 
 Count = Annotated[int, Meta(ge=1, le=LARGEST)]
-"""A count of items that are held in memory."""
+"""The type of a setting that counts items which are held in memory, and therefore has an upper limit."""
 
 Followers = Annotated[int, Meta(ge=1, le=99, description="followers of the cluster")]
 
@@ -106,9 +106,9 @@ class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
     takes_distances: ClassVar[bool] = True
     """Whether `distances_ms` is allowed. Experiments whose theory assumes random delays reject it."""
     takes_memory: ClassVar[bool] = True
-    """Whether `memory` is allowed."""
+    """Whether this experiment allows the setting `memory`."""
     on_engines: ClassVar[Mapping[str, Any] | None] = {}
-    """Defaults that differ on other engines; `None` if the experiment cannot run there."""
+    """The experiment's defaults that differ on other engines than retinue; `None` if it cannot run on those."""
 
     followers: Followers = 5
     distribution: Annotated[
@@ -306,7 +306,7 @@ def given_options(parsed: argparse.Namespace, settings_type: type[ExperimentSett
 
 
 def with_implied(given: dict[str, Any], settings_type: type[ExperimentSettings]) -> dict[str, Any]:
-    """The `given` settings, and those that their distances imply."""
+    """The `given` settings and, if they include `distances_ms`, the defaults that go with such fixed delays."""
     implied = _WITH_DISTANCES if given.get("distances_ms") else {}
     return {name: value for name, value in implied.items() if name in settings_type.__struct_fields__} | given
 
@@ -330,7 +330,10 @@ def parse(option: str, text: str | bool, annotation: Any) -> Any:
 
 
 def _without_unit(option: str, text: str) -> str:
-    """Convert a duration or size to the unit in the option's name; other text is returned unchanged."""
+    """Convert an option's duration or size to a bare number in the unit with which the option's name ends.
+
+    Other text is returned unchanged.
+    """
     units = _UNITS.get(option.rpartition("-")[2])
     value = None if units is None or option.endswith("-per-s") else quantity(text, units, whole=units is BYTES)
     return text if value is None else f"{value.normalize():f}"

@@ -29,31 +29,35 @@ FEWEST_IN_FLIGHT = 2
 RACERS = 4
 LATE_DELETES = 4
 FEWEST_KEYS = 3
-"""A fault needs this many keys as evidence: a single send may be lost to a timeout on a busy machine."""
-FEWEST_RACED_KEYS = 12
-"""The number of keys that get concurrent writes if sends are lost, however slow the machine is.
+"""How many keys must show a replication defect before it is reported.
 
-With lost sends, only some of those keys can prove a wrong order.
+A single send may be lost to a timeout on a busy machine.
+"""
+FEWEST_RACED_KEYS = 12
+"""How many keys get concurrent writes, however slow the machine is, if the leader is known to lose sends.
+
+With lost sends, only some of those keys can prove that writes were applied in the wrong order.
 """
 GAP_S = 0.01
 """The pause between a put and the delete that overlaps it: long enough for them to arrive in order."""
 
 
 class KeyKind(enum.StrEnum):
-    """What the probe does to a key. The value is part of the key's name."""
+    """What a `ReplicationProbe` does to a key. The member's value is part of the key's name."""
 
     ONCE = "once"
     RACED = "raced"
     RACED_DELETE = "gone"
-    """The key is deleted while a put of it is in flight."""
+    """A key that is deleted while a put of it is in flight."""
     LATE_DELETE = "late"
-    """The key is deleted when no put of it is in flight."""
+    """A key that is deleted when no put of it is in flight."""
 
 
 class ReplicationProbe:
-    """The workload that exposes incorrect replication: `keys` keys of each kind, with `concurrency` writes in flight.
+    """The workload that exposes incorrect replication: `keys` keys of each `KeyKind`, `concurrency` writes in flight.
 
-    With a `phase_ms`, a phase begins no further key after that time, and fewer writes are in flight after slow ones.
+    The keys of one kind are written together, in a phase. With a `phase_ms`, a phase begins no further key after that
+    time, and fewer writes are in flight after slow ones.
     """
 
     def __init__(
@@ -77,9 +81,9 @@ class ReplicationProbe:
         self._is_writing = False
         self.racers = min(RACERS, self._concurrency)
         self.fewest_raced = FEWEST_KEYS
-        """The minimum number of keys that get concurrent writes, and of those that get a concurrent delete.
+        """The minimum number of keys that get concurrent puts, and of keys that are deleted during a put.
 
-        They are written even after `phase_ms` has passed.
+        So many are written even after `phase_ms` has passed.
         """
 
     def client(self) -> RecordingClient:
@@ -98,9 +102,9 @@ class ReplicationProbe:
     ) -> None:
         """Run the workload, with one phase for each kind of key.
 
-        If sends may be lost (`may_lose`) or writes fail, only a value that is seen to be replaced proves a wrong order.
-        So the keys that last got concurrent writes are then polled during the workload. `loses` says that lost sends
-        have been seen already.
+        If the leader may lose sends (`may_lose`) or writes fail, a stale value does not prove that writes were applied
+        in the wrong order; only a value that is seen to be replaced does. In that case the keys that last got
+        concurrent writes are polled during the workload. `loses` says that lost sends have been seen already.
         """
         deletes = with_deletes and self._target.deletes
         self.watch.keys, self._is_writing = [], True
@@ -131,9 +135,10 @@ class ReplicationProbe:
         width: int = 1,
         fewest: int = FEWEST_KEYS,
     ) -> None:
-        """Call `write` for up to `count` new keys of one kind.
+        """Run one phase of the workload: call `write` for up to `count` new keys of one kind.
 
-        `width` is the number of writes in flight for each key. `fewest` keys are written even after `phase_ms`.
+        `width` is the number of writes in flight for each key. At least `fewest` keys are written, even if that takes
+        longer than `phase_ms`.
         """
         keys, clients = self.keys[kind], max(self._concurrency // width, 1)
         ends_ms, attempts = self._target.now_ms() + self._phase_ms, len(self._observed.attempts)
@@ -186,7 +191,7 @@ class ReplicationProbe:
 
     @property
     def race_ms(self) -> float:
-        """The median time that the racing writes of a key took together."""
+        """The median time that the concurrent writes of one key took together, up to the last acknowledgement."""
         return self._until_response_ms(max)
 
     @property
@@ -205,7 +210,10 @@ class ReplicationProbe:
         return [key for key in self.keys[kind] if key not in failed]
 
     def differences(self, settled: Settled, kind: KeyKind) -> dict[str, list[Difference]]:
-        """Each follower's differences on keys of this kind, except those that a failed write may explain."""
+        """Each follower's differences from the leader on keys of this kind.
+
+        Those that a failed write may explain are left out.
+        """
         history = self._observed.history
         failed = [key for key in self.keys[KeyKind.ONCE] if key not in self.acknowledged(KeyKind.ONCE)]
         failed = [key for key in failed if key in settled.dumps.get(settled.leader, {})]
@@ -225,7 +233,10 @@ class ReplicationProbe:
     def facts(
         self, settled: Settled, quorum: int, differences: Mapping[str, Sequence[Difference]] | None = None
     ) -> list[NodeFacts]:
-        """Classify each follower's `differences` from the leader, by default all of them. `quorum` is 0 if unknown."""
+        """Count each follower's differences from the leader by type, for a diagnosis.
+
+        `differences` selects those to count, by default all in `settled`. `quorum` is the write quorum, 0 if unknown.
+        """
         known = self._known(settled, quorum)
         chosen = settled.differences if differences is None else differences
         return [node_facts(node, found, known, self.watch.changes[node]) for node, found in chosen.items()]

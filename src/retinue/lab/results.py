@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 YES, NO, UNDECIDED = "yes", "no", "undecided"
 
 TableCell = str | int | float | tuple[float, float] | None
-"""A pair is a measured value and its theory."""
+"""The content of one cell of a result table. A pair is a measured value and the value that theory expects."""
 
 Row = dict[str, Any]
 """One row of a table: a cell for each column."""
@@ -82,9 +82,12 @@ class QuorumProbe(msgspec.Struct, frozen=True):
     copies: int | None
     """How many followers had the write; `None` if they could not be counted."""
     holders: tuple[str, ...] = ()
-    """The names of the followers that had the write."""
+    """The names of the followers that had the write right after its acknowledgement."""
     later_copies: int | None = None
-    """How many followers had the write after a grace period, or at the first read if that met the quorum."""
+    """How many followers had the write at a second count, after a grace period.
+
+    If the first count (`copies`) already met the quorum, this is that count.
+    """
 
 
 class ResultTable(msgspec.Struct, frozen=True, kw_only=True):
@@ -192,9 +195,10 @@ def _normalize(cell: TableCell) -> TableCell:
 
 
 def judged(answers: Iterable[bool | None], *, yes: str, no: str, undecided: str) -> Verdict:
-    """Combine several cases into a verdict, given the reason for each answer; `None` is an undecided case.
+    """Combine the results of several cases into one verdict; `None` is an undecided case.
 
-    One false case gives `NO`. `YES` needs at least one case, and all of them true.
+    One false case gives `NO`. `YES` needs at least one case, and all of them true. `yes`, `no` and `undecided` are the
+    explanations that go with each answer.
     """
     answer = all_of(map(answer_to, answers))
     return Verdict(answer, {YES: yes, NO: no, UNDECIDED: undecided}[answer])

@@ -58,7 +58,7 @@ class ScheduleBuilder:
 
     @property
     def followers(self) -> tuple[str, ...]:
-        """All but the first leader."""
+        """All nodes except the one that leads when the schedule begins."""
         return self.nodes[1:]
 
     @property
@@ -235,7 +235,7 @@ class SchedulePlayer:
     def __init__(self, target: Target, schedule: Schedule) -> None:
         assert target.faults is not None, "schedules need a target with fault injection"
         self.records: list[ActionRecord] = []
-        """The actions performed so far."""
+        """The records of the actions that this player has performed so far."""
         self.begun_ms = target.now_ms()
         self._faults = target.faults
         self._schedule = schedule

@@ -19,7 +19,7 @@ GRACE_MS = 5000.0
 
 
 class ReplicaDumps(NamedTuple):
-    """The keys of a load on all nodes at one time."""
+    """The dumps of all nodes at one time, with the keys that a workload has written."""
 
     offset_ms: float
     """The scheduled time of the dumps, relative to the last acknowledgement."""
@@ -74,7 +74,7 @@ class KeyPoller:
         self.keys: Collection[str] | None = None
         """The keys that a poll reads, one by one; the others keep their last cell. `None`: a poll takes dumps."""
         self.recorded: Collection[str] | None = None
-        """The keys whose changes are recorded. `None`: all, as a poll of `keys` requires."""
+        """The keys whose changes are recorded in `changes`; `None` for all. It must be `None` while `keys` is set."""
         self._target = target
         self._prefix = prefix
 
@@ -142,7 +142,7 @@ async def settle(target: Target, watch: KeyPoller, *, timeout_ms: float, quiet_m
 
 
 async def leader_of(target: Target) -> str:
-    """The current leader; the first node if none claims to lead."""
+    """The name of the target's current leader, or of its first node if none claims to lead."""
     with suppress(RetinueError):  # an unresponsive node is reported in `Settled.silent`
         return await target.leader() or target.nodes[0]
     return target.nodes[0]

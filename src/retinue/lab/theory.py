@@ -156,7 +156,10 @@ class SimulatedLoad(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Simulated(NamedTuple):
-    """Monte Carlo draws of a load: draws x writes; `arrived_ms` is draws x writes x followers."""
+    """The times of the writes in many Monte Carlo draws of a `SimulatedLoad`.
+
+    `begun_ms` and `acked_ms` have the shape (draws, writes), and `arrived_ms` has (draws, writes, followers).
+    """
 
     begun_ms: Array
     acked_ms: Array
@@ -165,7 +168,7 @@ class Simulated(NamedTuple):
 
 @functools.lru_cache(maxsize=32)
 def simulated(delay: Any, load: SimulatedLoad) -> Simulated:
-    """Simulate the writes of a load, vectorized over all draws."""
+    """Simulate the writes of a load in many Monte Carlo draws at once, with delays from the distribution `delay`."""
     draws = max(20, min(MAX_DRAWS, MAX_ARRIVALS // (load.writes * load.followers)))
     rng, rows = np.random.default_rng(1), np.arange(draws)
     arrived_ms = np.round(delay.icdf(rng.random((draws, load.writes, load.followers))), 3)

@@ -60,13 +60,16 @@ class Advice(msgspec.Struct, frozen=True, kw_only=True):
     """Round-trip time to each replica, if the cluster reports it."""
     quorum: int
     settings: list[Suggestion]
-    """The commands that set the suggested `quorum`."""
+    """The commands or configuration lines with which an operator sets the suggested `quorum`."""
     note: str
     withheld: str = ""
-    """Why a line is missing from `settings`."""
+    """Why a command was left out of `settings`; empty if none was."""
     warnings: list[str] = []
     lower_bound: bool = False
-    """Whether real writes are slower than the probes; `warnings` has the reason."""
+    """Whether the measured latencies are only a lower bound, because real writes are slower than the probes.
+
+    `warnings` has the reason.
+    """
     reason: str = ""
     """One sentence that explains why `quorum` is suggested."""
 
@@ -77,12 +80,12 @@ class Advice(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_chosen(self) -> bool:
-        """Whether the quorum can be chosen without changing the number of nodes."""
+        """Whether this cluster's write quorum can be chosen without changing its number of nodes."""
         return len({row.nodes for row in self.quorums}) == 1
 
     @property
     def cautions(self) -> list[str]:
-        """Warnings to read before changing anything."""
+        """The lines to read before changing the cluster: the `warnings`, and why any setting was withheld."""
         withheld = [f"{'One setting withheld' if self.settings else 'Settings withheld'}: {self.withheld}"]
         return [f"Warning: {warning}" for warning in self.warnings] + (withheld if self.withheld else [])
 
@@ -170,7 +173,7 @@ def _reason(quorum: int, nodes: int) -> str:
 
 
 def _timed_out(choices: Iterable[Choice]) -> list[Choice]:
-    """The possible quorums at which most probes timed out."""
+    """Those of these quorum choices at which most of the latency probes timed out."""
     return [choice for choice in choices if choice.latencies_ms and _quantile(choice.latencies_ms, 0.5) is None]
 
 
@@ -208,7 +211,10 @@ def _rows(choices: Sequence[Choice]) -> list[QuorumAdvice]:
 
 
 def _why_writes_would_stall(row: QuorumAdvice | None, quorum: int, replicas: int) -> str:
-    """Why this row's quorum must not be set now; empty if the probes reached it."""
+    """Why setting the write quorum to `quorum` now would stall writes; empty if the probes reached that quorum.
+
+    `row` has the measurements at that quorum; it is `None` if the cluster has too few replicas for it.
+    """
     if row is None:
         return f"The configured quorum is {quorum}, with only {counted(replicas, 'replica')} to confirm writes."
     if row.p95_ms is None:

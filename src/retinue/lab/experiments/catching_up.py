@@ -8,7 +8,10 @@ from retinue.lab.targets.contract import Target, Written
 
 TIMEOUT_MS = 120_000.0
 LATENCIES_PER_DELAY = 3
-"""The slowest send of a write may take this many times its latency: a small quorum waits only for the fastest sends."""
+"""The factor by which sending a write to its slowest follower may take longer than the write's latency.
+
+At a small quorum, the response waits only for the fastest sends.
+"""
 
 
 async def snapshots_after(

@@ -151,7 +151,10 @@ class ExpectedLag:
         return float(low), float(high)
 
     def equal_ms(self, bursts: int) -> float:
-        """The mean time from the last acknowledgement until no cell is behind, in the slowest of `bursts` bursts."""
+        """The expected time from the last acknowledgement until the followers have caught up on every key.
+
+        It is the mean of that time for the slowest of `bursts` bursts.
+        """
         times_ms = np.sort(np.maximum(self._left_ms.max(axis=(1, 2)), 0.0))
         chances_of_slowest = np.diff(np.linspace(0, 1, times_ms.size + 1) ** bursts)
         return float(times_ms @ chances_of_slowest)
@@ -171,14 +174,16 @@ class CellSample(msgspec.Struct, frozen=True, kw_only=True):
     state: str
     """How the follower's value compares with the leader's: equal, missing, older, newer, different or extra."""
     leader_version: int
-    """The key's version on the leader; 0 if the key is absent or the server reports no versions, as for `node_version`.
+    """The key's version on the leader; `node_version` is its version on the follower.
+
+    Each is 0 if the key is absent there, or the server reports no versions.
     """
     node_version: int
     versioned: bool
     unacknowledged: int
     """Writes of this burst that failed or have an unknown outcome."""
     leader_empty: bool = False
-    """The leader showed no key of the burst although some should remain, so equality proves nothing."""
+    """Whether the leader had no key of the burst although some should remain. Equal replicas then prove nothing."""
 
 
 class Consistency(Experiment[ConsistencySettings, CellSample]):
@@ -366,7 +371,10 @@ def _equality(settings: ConsistencySettings, rows: Sequence[Row]) -> Verdict:
 
 
 def _divergence(settings: ConsistencySettings, left: Sequence[CellSample]) -> str:
-    """Describe the remaining differences of all quorums, and their usual cause."""
+    """The message that reports divergence, with its usual cause.
+
+    `left` has the samples, of all quorums, in which a follower still differed from the leader after settling.
+    """
     # A key that a follower should have deleted counts as an older state.
     deleted = set(settings.deleted_keys)
     states = {"older" if sample.state == "extra" and sample.key in deleted else sample.state for sample in left}
@@ -431,7 +439,10 @@ def _grid_caption(settings: ConsistencySettings) -> str:
 
 
 def _grid(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSample]]) -> Plot:
-    """The cells of one burst of each quorum: at the last acknowledgement, a little later, and after settling."""
+    """Plot grids of followers by keys, which show where followers differ from the leader in one burst per quorum.
+
+    Each quorum has three grids: at the last acknowledgement, a little later, and after settling.
+    """
     *polls_ms, settled_ms = settings.offsets_ms
     later_ms = min(polls_ms, key=lambda ms: abs(ms - polls_ms[-1] / 3))
     headings = {later_ms: f"{later_ms:,g} ms later", 0.0: "at once", settled_ms: "after settling"}
@@ -462,7 +473,11 @@ def _grid(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSamp
 
 
 def _shown_cells(samples: Sequence[CellSample]) -> list[CellSample]:
-    """The samples of the burst that differed longest, and of its `MAX_KEYS_SHOWN` keys that differed longest."""
+    """Select the samples of one quorum that the grid plot shows.
+
+    They are from the burst whose replicas differed longest, and there from the `MAX_KEYS_SHOWN` keys that differed
+    longest.
+    """
     burst = max(grouped(samples, "round").values(), key=_last_difference_ms)
     by_key = grouped(burst, "key")
     keys = sorted(by_key, key=lambda key: _last_difference_ms(by_key[key]), reverse=True)[:MAX_KEYS_SHOWN]

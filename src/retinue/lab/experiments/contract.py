@@ -44,7 +44,10 @@ class Run[SampleT: msgspec.Struct]:
         self.samples: list[SampleT] = []
         self.attachments: list[Attachment] = []
         self.probes: list[QuorumProbe] | None = None
-        """The writes after restarts; `None` if the server was not restarted."""
+        """The test writes after each `--restart`, which show whether it has set the write quorum.
+
+        `None` if the server was not restarted.
+        """
         self.share = 0.0
         """The completed fraction, from 0 to 1."""
         self.what = "starting"
@@ -121,7 +124,10 @@ def check_target(target: Target, quorums: Sequence[int], option: str, *, compare
 
 
 async def choose_quorum(target: Target, quorum: int) -> None:
-    """Set the target's write quorum, if it can be changed. Each write also requests it."""
+    """Set the target's write quorum, if it can be changed.
+
+    The experiments also request the quorum with each write.
+    """
     if target.settings is not None:
         await target.settings.set_quorum(quorum)
 

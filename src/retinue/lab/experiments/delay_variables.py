@@ -56,7 +56,10 @@ def read_delays(preset: str, given: Mapping[str, Any], environ: Mapping[str, str
 
 
 def _not_overridden(environ: Mapping[str, str], flags: Mapping[str, Any]) -> dict[str, str]:
-    """The variables of delays that no flag replaces. Distances and random delays replace each other."""
+    """The environment variables that set delays, without those that the command-line `flags` override.
+
+    A flag for distances overrides all variables of random delays, and the other way round.
+    """
     if flags.get("distances_ms"):
         return {}
     wanted = {*RANDOM_DELAYS} - {*flags} if flags else {*_FIELDS}

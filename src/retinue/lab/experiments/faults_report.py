@@ -75,14 +75,14 @@ BIN_S = BIN_MS / 1000
 
 
 class Bin(NamedTuple):
-    """Counts by outcome of the attempts that ended in the `BIN_MS` from `at_ms`."""
+    """One interval of a trial, `BIN_MS` long from `at_ms`. It counts the write attempts that end in it by outcome."""
 
     at_ms: float
     committed: int = 0
     not_written: int = 0
     unknown: int = 0
     waiting: int = 0
-    """Attempts that were in flight during the whole bin, and for longer than twice the median."""
+    """The number of write attempts in flight during the whole bin, and for longer than twice the median latency."""
 
     @property
     def available(self) -> float | None:
@@ -117,11 +117,11 @@ class FinalState(msgspec.Struct, frozen=True, kw_only=True):
     undecided: int
     """Keys for which the linearizability search gave up."""
     compared: bool
-    """Whether the leader's dump was available."""
+    """Whether the leader's dump was available, so that the followers could be compared with it."""
     answers: dict[str, str]
     """The verdicts by question: whether the replicas are equal, the writes kept, and the history linearizable."""
     once: int
-    """Keys that were written exactly once."""
+    """The number of keys that were written exactly once during the trial."""
     few_copies: int
 
     @property
@@ -179,7 +179,7 @@ class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
         return sum(getattr(each, outcome) for each in self.bins)
 
     def answer(self, question: str) -> str:
-        """The verdict on `EQUAL`, `KEPT` or `LINEARIZABLE`."""
+        """The trial's verdict on `question`: `EQUAL`, `KEPT` or `LINEARIZABLE`. An aborted trial is `UNDECIDED`."""
         return self.ending.answers[question] if self.ending else UNDECIDED
 
 
@@ -393,7 +393,10 @@ def _longest_outages(results: Sequence[TrialResult]) -> list[TrialResult]:
 
 
 def _outcomes_caption(results: Sequence[TrialResult]) -> Iterator[str]:
-    """The sentences that explain the plot of outcomes, and only what it draws; none if there is no plot."""
+    """The caption of the plot of write attempts by outcome, as sentences; none if there is no plot.
+
+    It explains only the outcomes that the plot draws.
+    """
     ranked = _longest_outages(results)
     if not ranked:
         return

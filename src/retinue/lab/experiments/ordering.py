@@ -184,7 +184,10 @@ def _summary(settings: OrderingSettings, samples: Sequence[OrderingSample], rows
 
 
 def _at_highest_rate(rows: Sequence[Row], statistic: str) -> str:
-    """The sentence with one statistic of each kind of order, at the highest rate that has the most kinds."""
+    """The sentence that gives one latency `statistic` for each kind of order in `KINDS`, at a single write rate.
+
+    That is the highest of the rates that have rows for the most kinds.
+    """
     counts = Counter(row["writes/s"] for row in rows)
     rate = max(counts, key=lambda rate: (counts[rate], rate))
     latencies = listed(

@@ -69,7 +69,7 @@ class Quorum(Experiment[QuorumSettings, QuorumSample]):
 
 
 class _Load:
-    """The load at one quorum, and the comparisons after it."""
+    """The part of a `quorum` run at one write quorum: its writes and reads, then the comparisons of the replicas."""
 
     def __init__(self, target: Target, settings: QuorumSettings, quorum: int, run: Run[QuorumSample]) -> None:
         self._target = target

@@ -13,7 +13,10 @@ from retinue.lab.results import Row
 
 MEAN = "mean (ms)"
 MAX_BEND = 1 / 3
-"""How far a mean may lie from a straight line, as a share of the line's rise from one quorum to the next."""
+"""The tolerance within which the mean latencies count as rising linearly with the quorum.
+
+It is the largest distance of a mean from the straight line, as a share of that line's rise from one quorum to the next.
+"""
 
 
 def latency_answer(rows: Sequence[Row]) -> str:
@@ -57,7 +60,11 @@ def _rises(rows: Sequence[Row]) -> bool:
 
 
 def _is_straight(rows: Sequence[Row]) -> bool:
-    """Whether there are means between the first and the last, and all of them are near the line through those two."""
+    """Whether the mean latency is linear in the quorum.
+
+    There must be rows between the first and the last, and their means must all be near the line through the means of
+    those two.
+    """
     first, *inner, last = rows
     step_ms = (last[MEAN] - first[MEAN]) / (last["quorum"] - first["quorum"])
     return bool(inner) and all(

@@ -19,9 +19,10 @@ PLOT_NAME = "race"
 DRAWN_ARRIVALS = 10
 
 MAX_OVERHEAD_SHARE = 0.05
-"""The largest overhead, as a share of the delays' range, at which the order of arrival counts as known.
+"""The largest overhead at which the order of the writes' arrivals at a follower counts as known.
 
-Writes are timed by their client, so a larger overhead would blur that order.
+The overhead is the part of a latency that the simulated delays do not explain, and is given here as a share of their
+range. Writes are timed by their client, so a larger overhead would blur the order.
 """
 
 
@@ -31,11 +32,11 @@ class WriteArrival(NamedTuple):
     at_ms: float
     number: int
     newest: int
-    """The highest number among the key's writes that the follower has by then, this write included."""
+    """The highest `number` among the key's writes that the follower has once this write has arrived."""
 
     @property
     def is_late(self) -> bool:
-        """Whether a newer write of the key came first."""
+        """Whether a newer write of the same key reached the follower before this write."""
         return self.number < self.newest
 
 
@@ -77,7 +78,10 @@ def race_of(settings: QuorumSettings, samples: Sequence[QuorumSample]) -> Race:
 
 
 def _is_order_known(settings: QuorumSettings, writes: Sequence[QuorumSample]) -> bool:
-    """Whether the writes could overtake each other, and their receipts show which did. A failed write has none."""
+    """Whether these writes could overtake each other, and their simulated delays show which ones did.
+
+    The delays come from the receipt of each write. A failed write has none, so all must have been acknowledged.
+    """
     if not (writes and settings.has_spread and settings.delivery is Delivery.INDEPENDENT):
         return False
     if len(acknowledged(writes)) < len(writes) or any(len(write.delays_ms) != settings.followers for write in writes):

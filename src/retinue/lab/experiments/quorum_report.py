@@ -62,12 +62,13 @@ PUBLISHED_MEANS_MS = (209.5, 367.0, 520.0, 657.9, 838.7)
 PUBLISHED_DIFFERING = (40, 29, 20, 10, 0)
 """A university lab's published results for the preset `classic`, at write quorums 1 to 5.
 
-Mean latency, and the cells out of 50 that were missing or stale after the last write.
+`PUBLISHED_MEANS_MS` has the mean latencies. `PUBLISHED_DIFFERING` has how many of the 50 pairs of follower and key were
+missing or stale after the last write.
 """
 
 
 BURST_SHARE = 0.15
-"""Extra tolerance of a mean when writes share chunks.
+"""The extra tolerance of a mean latency, as a share of its theory, when writes share the chunks that a proxy delays.
 
 Clients that are acknowledged together also write together, whereas theory assumes that chunks come at random.
 """

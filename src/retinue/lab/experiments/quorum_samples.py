@@ -25,7 +25,10 @@ STATISTICS = {
     "p95": ("p95 (ms)", "expected p95 (ms)"),
     "p99": ("p99 (ms)", "expected p99 (ms)"),
 }
-"""The statistics of the plot and of the key table, each with its measured column and its column of theory."""
+"""The latency statistics that the report's plot and key table show.
+
+Each has the titles of two columns: that of the measured value, and that of the value which theory expects.
+"""
 
 # Cost of a write without delays; used only to estimate the remaining time.
 ORDINARY_WRITE_MS = 2.0
@@ -49,7 +52,7 @@ class QuorumSettings(SeveralQuorums, frozen=True, kw_only=True):
 
     @property
     def is_classic(self) -> bool:
-        """Whether this is the set-up of the published results."""
+        """Whether these are the settings of a university lab's published results for the preset `classic`."""
         classic = {"followers": 5, "distribution": "uniform", **PRESETS["classic"].settings}
         return all(getattr(self, name) == value for name, value in classic.items())
 
@@ -64,7 +67,7 @@ class QuorumSettings(SeveralQuorums, frozen=True, kw_only=True):
         )
 
     def written_keys(self) -> list[str]:
-        """The key of each write at a quorum, those of the warm-up first."""
+        """The keys that are written at each quorum, one per write and in order, beginning with the warm-up."""
         rng = random.Random(f"{self.seed}/keys")
         numbers = [rng.randrange(self.keys) for _ in range(self.warm_up + self.writes)]
         if self.order == "by-key":
@@ -115,7 +118,7 @@ class QuorumSample(msgspec.Struct, frozen=True, kw_only=True):
     node: str = ""
     outcome: str = ""
     drawn_ms: float | None = None
-    """The lowest latency that this write's simulated delays allow: the k-th smallest of them."""
+    """The lowest latency that this write's simulated delays allow: at quorum k, the k-th smallest of those delays."""
     version: int = 0
     acked_by: list[str] = []
     """The followers that had the write when it was acknowledged; `acked_ms` has their times."""
@@ -123,7 +126,7 @@ class QuorumSample(msgspec.Struct, frozen=True, kw_only=True):
     moment: str = ""
     """When a comparison was made: `AT_ONCE` after the last acknowledgement, or `SETTLED` once all entries are due."""
     cells: int = 0
-    """In a comparison, the number of the leader's keys."""
+    """In a sample that compares a follower with the leader, the number of keys that the leader has."""
     differing: int = 0
     """In a comparison, the number of keys on which the follower differs from the leader."""
     pieces: int = 0

@@ -26,11 +26,14 @@ WRITES = 20
 CONCURRENCY = 5
 MIN_WRITES = 10
 MIN_SHORT_WRITES = 2
-"""A quorum is in doubt once this many writes have had too few copies."""
+"""How many test writes after a restart must be on fewer followers than the quorum to put that quorum in doubt."""
 SIGNIFICANCE = 0.001
 MIN_RISE_MS = 50.0
 READS_PER_RISE = 5
-"""A rise in latency counts only above `MIN_RISE_MS` and above this many read latencies, which reflect the load."""
+"""The factor by which a rise in write latency must exceed the latency of a read, to count as a quorum's effect.
+
+Read latencies reflect the load of the machine. The rise must also exceed `MIN_RISE_MS`.
+"""
 
 Probes = Sequence[QuorumProbe]
 
@@ -144,7 +147,7 @@ def _copies(probes: Probes) -> list[int]:
 
 
 def _short(probes: Probes) -> Probes:
-    """The writes that had fewer copies than their quorum."""
+    """Those of these test writes that fewer followers had than their quorum requires."""
     return [probe for probe in probes if probe.copies is not None and probe.copies < probe.quorum]
 
 
@@ -180,7 +183,11 @@ def _too_few_copies(settings: ExperimentSettings, quorums: Mapping[int, Probes])
 
 
 def _copies_confirm(quorums: Mapping[int, Probes]) -> bool:
-    """Whether no write had too few copies, and each quorum had writes with fewer copies than the next one needs."""
+    """Whether the counts of followers that had each test write confirm that the restarts have set the quorums.
+
+    No write may be on fewer followers than its quorum, and each quorum must have writes that were on fewer followers
+    than the next higher quorum needs.
+    """
     copies = {quorum: _copies(here) for quorum, here in quorums.items()}
     if len(copies) == 1 or any(len(found) < MIN_WRITES or min(found) < quorum for quorum, found in copies.items()):
         return False
@@ -193,7 +200,7 @@ def _copies_confirm(quorums: Mapping[int, Probes]) -> bool:
 
 
 def _slower(low: Probes, high: Probes) -> bool:
-    """Whether writes at the higher quorum are slower than chance and load explain."""
+    """Whether the test writes `high`, at a higher quorum, are slower than `low` beyond what chance and load explain."""
     latencies = ([probe.latency_ms for probe in probes] for probes in (low, high))
     clear = _latency_ms(high) - _latency_ms(low) > _noise_ms(low, high)
     return clear and bool(stats.mannwhitneyu(*latencies, alternative="less").pvalue < SIGNIFICANCE)

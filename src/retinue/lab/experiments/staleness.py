@@ -279,7 +279,7 @@ def _theory(settings: StalenessSettings, quorum: int, times_ms: Array) -> Array:
 
 @functools.lru_cache
 def _late_ms(delay: Any, load: SimulatedLoad) -> Array:
-    """Arrival times of all entries of a load, relative to their acknowledgement, in ascending order."""
+    """Simulate `load`, and return how long after its acknowledgement each write reaches each follower, sorted."""
     drawn = simulated(delay, load)
     return np.sort(drawn.arrived_ms - drawn.acked_ms[..., None], axis=None)
 

@@ -208,10 +208,10 @@ NO_RESPONSE = "no answer"
 _REDIS_ERROR = re.compile(r"^([A-Z]{3,})\b")
 
 Rows = Mapping[str, Sequence[Row]]
-"""Closed-loop measurements by kind of request."""
+"""The table rows of the closed-loop measurements, by the name of their kind of request."""
 
 Request = Callable[[], Coroutine[Any, Any, float | RequestFailure]]
-"""Sends one request; returns its latency in ms, or the failure."""
+"""A function that sends one request, and returns its latency in ms or the failure."""
 
 
 class Throughput(Experiment[ThroughputSettings, LoadSample]):
@@ -361,7 +361,10 @@ def _closed(samples: Sequence[LoadSample]) -> dict[str, list[LoadSample]]:
 
 
 def _best(name: str, results: Sequence[LoadSample]) -> Row:
-    """The measurement with the highest rate, beside the latency of the fewest clients."""
+    """The summary row of one kind of request, with the measurement that had the highest rate.
+
+    Its last column is the median latency with the fewest clients.
+    """
     best = max(results, key=lambda sample: sample.per_second)
     return {
         "requests": name,

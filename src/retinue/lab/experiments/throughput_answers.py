@@ -34,7 +34,7 @@ def explain_rates(samples: Sequence[LoadSample]) -> Iterator[str]:
 
 
 def explain_latencies(samples: Sequence[LoadSample]) -> Iterator[str]:
-    """The sentences on how the p99 latency of the fastest kind of write changes with the load."""
+    """The sentences on how the p99 latency changes with the load, for the kind of write with the highest rate."""
     best = _best_of_each_kind(samples)
     if not best:
         yield "No request succeeded, so the latency is unknown."

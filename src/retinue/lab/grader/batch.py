@@ -1,4 +1,7 @@
-"""Checking projects one after another. Each result is on disk as soon as it is known, so a run may end at any time."""
+"""Checking students' projects one after another.
+
+Each result is on disk as soon as it is known, so no finished result is lost when a run ends early.
+"""
 
 import asyncio
 import functools
@@ -80,7 +83,10 @@ class ClassCheck:
             self._publish(index, checked, key)
 
     async def _has_lost_engine(self) -> bool:
-        """Whether the container engine is gone. That is no student's error, so the pending projects get no folders."""
+        """Whether the container engine is gone; if so, mark the pending projects as not checked.
+
+        That is no student's error, so those projects get no folders of results.
+        """
         try:
             await require_engine()
         except SettingsError as error:

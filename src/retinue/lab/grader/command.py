@@ -115,7 +115,10 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _check_output(option: str, file: Path) -> None:
-    """Refuse a file that cannot be written, or that has other content than an earlier result."""
+    """Raise `SettingsError` if the output file of `option` cannot be written, or must not be replaced.
+
+    An existing file may be replaced only if it is empty, or begins as an earlier result of that option does.
+    """
     from retinue.lab.grader.graders import BEGINNINGS
 
     if file.is_dir() or not file.parent.is_dir():

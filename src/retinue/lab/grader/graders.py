@@ -22,7 +22,7 @@ BEGINNINGS = {
     "--junit": b'<testsuites name="retinue check"',
     "--csv": '\ufeff"project","result",'.encode(),
 }
-"""How the file of each option begins. A check replaces no file that begins otherwise."""
+"""The first bytes of the file that each output option writes. A check replaces no file that begins otherwise."""
 
 # Where the list separator is a semicolon, a spreadsheet may also begin a cell after one.
 _FORMULA = re.compile(r"""(^|;)(?=[\s"]*[=+@\uff1d\uff0b\uff20\uff0d-])""")

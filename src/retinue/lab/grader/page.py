@@ -20,7 +20,7 @@ from retinue.lab.reports.templates import environment
 REPORT = "report.html"
 MOST_TICKS = 8
 GRID_COLUMNS = 6
-"""The number of a grid's columns that fit on a printed page beside the names of the nodes."""
+"""How many columns of a `Grid`, the evidence of a finding, fit on a printed page beside the names of the nodes."""
 
 
 def write_report(folder: Path, results: Sequence[Checked]) -> Path:

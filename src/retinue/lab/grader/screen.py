@@ -117,9 +117,9 @@ def table_of(results: Sequence[Checked]) -> list[str]:
 
 
 def advice_on(results: Sequence[Checked], remedy: str = "") -> list[str]:
-    """The lines below the table: what was not measured in this run, and what is left to do.
+    """The lines below the table of several solutions: what was not measured in this run, and what is left to do.
 
-    `remedy`: what must change in the command for it to resume.
+    `remedy` is a clause on what the user must change in the command for it to resume the unfinished checks.
     """
     advised: dict[str, dict[str, None]] = {}
     for checked in results:

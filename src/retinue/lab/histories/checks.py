@@ -107,7 +107,10 @@ def check_history(
 
 
 def _must_be_current(op: Operation, linearizable: Collection[Level]) -> bool:
-    """Whether the result must reflect the newest state: a linearizable read, or a failed condition."""
+    """Whether an operation's result must reflect the newest state of its key.
+
+    That holds for a read at one of the `linearizable` levels, and for a failed condition if they include `committed`.
+    """
     if op.is_read:
         return op.ok and op.level in linearizable
     return op.outcome is OperationOutcome.CONDITION_FAILED and Level.COMMITTED in linearizable
@@ -169,7 +172,10 @@ class _Deletes:
         self.newest = [*accumulate((op.version if op.ok and op.version else math.inf for op in deletes), max)]
 
     def may_explain(self, read: Operation, floor: int) -> bool:
-        """Whether a delete that is not known to be older than `floor` was invoked before the read completed."""
+        """Whether a delete may explain that `read` found no value, although its client had seen the version `floor`.
+
+        The delete must have been invoked before the read completed, and not be known to be older than `floor`.
+        """
         known = bisect_right(self.invoked, read.completed_ms or 0.0)
         return known > 0 and self.newest[known - 1] >= floor
 
@@ -186,9 +192,9 @@ def _check_conditions(operations: Sequence[Operation]) -> Iterator[Violation]:
 
 
 def _check_sessions(history: Sequence[Operation]) -> Iterator[Violation]:
-    """Check read-your-writes and monotonic reads: per client and key, for session reads on any node.
+    """Check read-your-writes and monotonic reads for the session reads of each client and key, on any node.
 
-    A client that has seen a key deleted must not see the value again.
+    A client that has seen a key deleted must not see the deleted value again.
     """
     deletes = {key: _Deletes(operations) for key, operations in by_key(history).items()}
     floors: dict[tuple[str, str], int] = defaultdict(int)
@@ -238,9 +244,9 @@ def check_outcome(
 
 
 def find_losses(history: Iterable[Operation], final: Mapping[str, Cell]) -> list[Loss]:
-    """For each key whose final state no write explains: the newest acknowledged write.
+    """Find the lost writes: the newest acknowledged write of each key whose `final` state no write explains.
 
-    The final state must come from a write that was not followed by an acknowledged one. Versions are not needed.
+    A write explains the final state only if no acknowledged write followed it. Versions are not needed.
     """
     found = []
     for key, operations in by_key(history).items():
@@ -277,7 +283,7 @@ class FinalNode(msgspec.Struct, frozen=True):
     floor: int = 0
     """Rows at or below this version may have been compacted away."""
     requests: Mapping[str, Sequence[int]] = {}
-    """The versions of the rows of each request id."""
+    """For each request id, the versions of the node's rows that carry it."""
 
 
 def check_final(nodes: Sequence[FinalNode], history: Sequence[Operation]) -> Iterator[Violation]:

@@ -96,7 +96,10 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     settled_s: float
     """For how long nothing had changed."""
     extra: tuple[NodeFacts, ...] = ()
-    """For each follower, the keys that only it has, and that no known delete explains. `nodes` leaves them out."""
+    """For each follower, the counts of keys that it has and the leader lacks, and that no known delete explains.
+
+    `nodes` leaves these keys out.
+    """
     once: int = 0
     """The number of keys that were written exactly once."""
     quorum: int = 0

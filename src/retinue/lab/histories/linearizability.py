@@ -27,10 +27,16 @@ State = tuple[str | None, int]
 """A key's value (`None`: absent) and the version that wrote it, which may be `_ANY_VERSION` or `_NO_KNOWN_VERSION`."""
 
 _ANY_VERSION = 0
-"""Stands for the version of a write that no response reports. It may be any version that a client has named."""
+"""A placeholder for the version of a write that no response reports.
+
+It matches any version that a client has named, such as in a condition.
+"""
 
 _NO_KNOWN_VERSION = -1
-"""Stands for the version of a write that no response reports, if every named version belongs to another write."""
+"""A placeholder for the version of a write that no response reports, which matches no version in a condition.
+
+It is used if every version that a client has named is known to belong to another write.
+"""
 
 _UNSEEN_VALUE = "\0unseen"
 
@@ -97,7 +103,10 @@ class _Searcher:
         return Search(False, self._first_left(furthest))
 
     def _take_observations(self, done: int, state: State) -> tuple[int, list[int]]:
-        """Take every read and failed condition that fits the state. Returns the writes to try, the best guess last."""
+        """Add to the linearization every read and failed condition that may come next and fits `state`.
+
+        Returns the new bit set `done` of the operations in it, and the writes to try next, the best guess last.
+        """
         operations = self.operations
         while True:
             writes: list[int] = []
@@ -153,9 +162,10 @@ class _Searcher:
 
 
 def _versions_of_writes(operations: Sequence[Operation], others: Iterable[Operation]) -> list[int]:
-    """The version of each write, from its own response or from a read that saw its value.
+    """The version of each write among `operations`, from its own response or from a read that saw its value.
 
-    Without either, it may be any version that a client has named and that no response attributes to a write.
+    A write with neither gets a placeholder. It may have any version that a client has named and that no response
+    attributes to a write.
     """
     by_value: dict[str, int] = {}
     confirmed: set[int] = set()

@@ -13,7 +13,7 @@ SHOWN_KEYS = 3
 
 
 class Cell(msgspec.Struct, frozen=True, gc=False):
-    """The value of one key on one node."""
+    """The value and version of one key on one node."""
 
     value: str
     version: int
@@ -85,7 +85,7 @@ class Settled(msgspec.Struct, frozen=True, kw_only=True):
     waited_ms: float
     """The time until all nodes agreed, or until the wait timed out."""
     quiet_ms: float = 0.0
-    """For how long nothing had changed by then."""
+    """For how long no node's data had changed when the wait ended."""
     silent: dict[str, str] = {}
     """The nodes that did not respond, with the reason."""
 
@@ -112,7 +112,10 @@ class KnownWrites(NamedTuple):
 
 
 def known_from(history: Iterable[Operation], settled: Settled, quorum: int = 0) -> KnownWrites:
-    """Derive `KnownWrites`, without `deleted_once`, from a history. `quorum` is the write quorum, 0 if unknown."""
+    """Derive what a history proves about the writes of each key; `KnownWrites.deleted_once` is left empty.
+
+    `quorum` is the write quorum, 0 if unknown.
+    """
     writes = by_key(op for op in history if op.may_have_effect)
     leader = settled.dumps.get(settled.leader)
     followers = len({*settled.dumps, *settled.silent} - {settled.leader})
@@ -127,7 +130,10 @@ def known_from(history: Iterable[Operation], settled: Settled, quorum: int = 0) 
 
 
 def _is_acknowledged(writes: Sequence[Operation], cell: Cell | None) -> bool:
-    """Whether the write behind a cell was acknowledged; for an absent key, every delete that may explain it."""
+    """Whether the one among a key's `writes` that stored the value in `cell` was acknowledged.
+
+    For an absent key (`None`), whether every delete that may explain its absence was acknowledged.
+    """
     if cell is None:
         return {op.outcome for op in writes if op.kind is OperationKind.DELETE} == {OperationOutcome.OK}
     return any(op.value == cell.value and op.ok for op in writes)
@@ -144,7 +150,7 @@ class NodeFacts(msgspec.Struct, frozen=True, kw_only=True):
     outdated: int = 0
     """The number of keys for which the follower has another value than the leader, or which it has lost."""
     went_back: int = 0
-    """How many of the `outdated` keys are known to have had a newer value on the follower."""
+    """How many of the `outdated` keys have gone back: the follower is known to have had a newer value before."""
     undeleted: int = 0
     """The number of keys that the follower has and the leader lacks, usually because the leader has deleted them."""
     came_back: int = 0

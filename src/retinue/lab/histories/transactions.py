@@ -101,13 +101,13 @@ class _State(NamedTuple):
     """A state of the search: how far a linearization has got."""
 
     done: tuple[int, ...]
-    """For each connection, how many of its transactions have happened."""
+    """For each connection, how many of its transactions are in the linearization so far."""
     written: tuple[int, ...]
-    """For each key, how many of its events have happened."""
+    """For each key, how many of its events in the watch the linearization has explained so far."""
     expired: frozenset[str]
-    """The keys whose present value has expired."""
+    """The keys whose value has passed its TTL at this point of the linearization."""
     spent: tuple[int, ...]
-    """For each key, how many deletes with an unknown outcome have happened."""
+    """For each key, how many of its deletes with an unknown outcome the linearization has used so far."""
 
 
 def _increment(counts: tuple[int, ...], index: int) -> tuple[int, ...]:
@@ -180,7 +180,10 @@ class _Search:
         return [after for after in found if after is not None]
 
     def _unattributed(self, state: _State, key: str, until_ms: float) -> Iterator[_State | None]:
-        """Attribute the next event of a key to an operation with an unknown outcome, or to TTL expiry."""
+        """Yield the search state in which a key's next watch event has happened without an acknowledged transaction.
+
+        The event is attributed to an operation with an unknown outcome, or to TTL expiry.
+        """
         index = self._index[key]
         values, place = self._values[index], state.written[index]
         if place + 1 == len(values):

@@ -20,7 +20,7 @@ from retinue.lab.results import NO, Analysis, Plot, ResultTable, TableCell, name
 PLOT = "comparison"
 MAX_TICKS = 10
 LINEAR_RANGE = 50
-"""Positive keys that differ by more than this factor are drawn on a logarithmic axis."""
+"""The ratio of the largest to the smallest x value, if positive, above which the plot's x axis is logarithmic."""
 
 
 class MainFigure(NamedTuple):
@@ -42,7 +42,7 @@ MAIN_FIGURES = {
 """The main measure of each experiment, by the experiment's name."""
 
 FAILURES = ("writes_acknowledged", "requests_answered")
-"""The verdicts that are `NO` if the figures leave out failed requests."""
+"""The names of the verdicts that are `NO` if requests have failed, which a run's measurements then leave out."""
 
 
 class Compared(NamedTuple):
@@ -83,7 +83,7 @@ class Compared(NamedTuple):
 
 
 class Pair(NamedTuple):
-    """One value of the main figure in both runs."""
+    """The values that the two runs have for their `MainFigure` in the same table row and column."""
 
     place: str
     """The table row that has the value, in words such as "quorum 3"."""
@@ -114,7 +114,7 @@ def compare(a: Compared, b: Compared) -> list[ResultTable]:
 
 
 def _shared_keys(a: Compared, b: Compared) -> list[tuple[TableCell, ...]]:
-    """The keys of the rows that both runs have."""
+    """The rows that the first tables of both runs have, each given by the leading cells that identify it."""
     if not (a.record.summary.tables and b.record.summary.tables):
         return []
     theirs = b.rows
@@ -194,7 +194,10 @@ def _key_name(column: str, cell: TableCell) -> str:
 
 
 def _column_name(run: Compared, column: str) -> list[str]:
-    """A list with the name of a column of the main figure; empty if the main figure has only one column."""
+    """The part of a label that names a column of the `MainFigure`: a list with the column's name, without its unit.
+
+    The list is empty if the main figure has only one column.
+    """
     return [name_and_unit(column)[0]] if len(run.main_columns) > 1 else []
 
 
@@ -239,7 +242,10 @@ def write_comparison(folder: Path, a: Compared, b: Compared, tables: Sequence[Re
 
 
 def draw_comparison(a: Compared, b: Compared) -> list[Plot]:
-    """Plot the main figure over the last key of the shared rows; nothing if that key is not numeric."""
+    """Plot the `MainFigure` of both runs, for the table rows that they share.
+
+    The x axis is the last of the columns that identify a row. There is no plot if that column is not numeric.
+    """
     first, keys = a.record.summary.tables[0], _shared_keys(a, b)
     positions: list[Any] = [*dict.fromkeys(key[-1] for key in keys)]
     if not any(_pairs(a, b)) or not all(isinstance(position, int | float) for position in positions):

@@ -145,7 +145,7 @@ class Panel(NamedTuple):
     bottom: float = 0
     top: float | None = None
     bars: bool = False
-    """Whether to draw the points as bars with their values, as for counts."""
+    """Whether to draw each point as a bar that is labelled with its value, which suits counts."""
 
 
 def plot(name: str, caption: str, *panels: Panel) -> Plot:

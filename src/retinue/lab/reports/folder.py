@@ -70,9 +70,12 @@ class RunRecord(msgspec.Struct, kw_only=True):
     """How far an incomplete run got, and why it ended."""
     attachments: list[str] = []
     probes: list[QuorumProbe] | None = None
-    """The writes after restarts; `None` if the server was not restarted."""
+    """The test writes after each `--restart`, which show whether it has set the write quorum.
+
+    `None` if the server was not restarted.
+    """
     not_applied: dict[str, str] = {}
-    """The reason for each option that had no effect."""
+    """For each option that had no effect on the run, the reason why."""
     delay_source: str = ""
     """For a run with a preset, the options, variables or defaults that gave its delays."""
     format: int = FORMAT

@@ -58,7 +58,11 @@ def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None
 
 
 def shown_settings(record: RunRecord) -> dict[str, object]:
-    """The settings, without the defaults that stand in for what is unknown about another server."""
+    """A run's settings as its report shows them.
+
+    What is not known about a server other than retinue is shown as "unknown", instead of the default that stood in for
+    it.
+    """
     unknown = ["memory"] if record.settings.get("other_server") else []
     if not record.settings.get("delay_known", True):
         unknown += ["distribution", "min_delay_ms", "max_delay_ms", "distances_ms"]
@@ -114,7 +118,7 @@ def write_page(
 
 
 def rebuild_command(folder: Path) -> str:
-    """The command that writes the report in this folder again."""
+    """The shell command that rebuilds the HTML report of the run in this folder."""
     return as_typed(f"retinue lab report {shlex.quote(str(folder))}")
 
 

@@ -83,9 +83,10 @@ def _title_lines(title: str, width: int | None) -> list[str]:
 
 
 def brief(summary: RunSummary, last: Sequence[str], note: str = "") -> list[str]:
-    """A run's short output: workload, key table, findings, `last`, in 80 columns except for a path.
+    """The lines of a run's short terminal output: its workload, key table and findings, and then the lines `last`.
 
-    It has at most `MAX_LINES`, or `SCREEN_LINES` if findings need several lines each.
+    They fit in 80 columns, except for a path. There are at most `MAX_LINES`, or `SCREEN_LINES` if findings need several
+    lines each.
     """
     verdicts = sorted(summary.verdicts.items(), key=lambda named: named[1].answer != NO)
     messages = [f"Not complete: {note}"] if note else []
@@ -109,7 +110,10 @@ def brief(summary: RunSummary, last: Sequence[str], note: str = "") -> list[str]
 
 
 def _findings(messages: Sequence[str], max_lines: int) -> list[list[str]]:
-    """The lines of each of the first messages that fit; a message is shown to its end or not at all."""
+    """Wrap as many of the first messages as fit into `max_lines`, and return the lines of each.
+
+    A message is shown to its end or not at all.
+    """
     shown = [_wrapped(message) for message in messages[:_MAX_MESSAGES]]
     if len(shown) == len(messages) and sum(map(len, shown)) <= max_lines:
         return shown

@@ -28,7 +28,7 @@ POLL_MS, THINK_MS = 30.0, 30.0
 CUT_MS = 400.0
 """The average time between two cuts of a client's link."""
 ABSENCE_MS = 1800.0
-"""The longest time for which a client stays away after some of the cuts."""
+"""The longest time for which a client waits before it reconnects, as it does after some of the cuts of its link."""
 
 
 class CircuitWorkload:
@@ -142,7 +142,10 @@ class _Proxy:
             client.maintain_link()
 
     def end(self) -> None:
-        """End this proxy and let its clients leave: once a circuit is closed, the model no longer predicts replies."""
+        """End this proxy and let its clients leave.
+
+        Once the circuit of a client is closed, the model no longer predicts the replies.
+        """
         self.has_ended = True
         for client in self._clients:
             client.circuit.leave()
@@ -247,7 +250,7 @@ class _Connection:
         self.to_leader.send(lambda: None if self.is_reset else self.node.deliver(lambda _: action()), late_ms)
 
     def arrive(self, data: bytes) -> None:
-        """Deliver a frame on the node. An empty string stands for the end of the connection."""
+        """Hand a frame from the proxy to the node's end of the link. Empty `data` ends the connection."""
         if self.link is None or self.link.is_closed:
             return
         if not data:

@@ -108,7 +108,7 @@ class _Write(_Slot):
 
 
 class _Read(_Write):
-    """A `GET` that runs in the executor, behind the writes of its lane."""
+    """A `GET` that runs in the executor, queued behind the earlier writes of its connection."""
 
     def run(self, state: State) -> Writes:
         self.commit_reply, self.needs_confirmation = _count_in(state.get(self.keys[0])), False
@@ -153,7 +153,10 @@ class _BlockingPop(_Slot):
 
 
 class SimulatedLink:
-    """The connection that a `LeaderEnd` works with. `to_proxy` gets its frames, and then an empty string."""
+    """The node's side of a circuit's connection, on which a real `LeaderEnd` runs the requests.
+
+    `to_proxy` is called with each frame for the proxy, and with empty bytes when the connection ends.
+    """
 
     is_authenticated = True
 
@@ -169,7 +172,10 @@ class SimulatedLink:
         self._beat()
 
     def soon(self, action: Callable[[], None], delay_ms: float = 0.0) -> None:
-        """Call `action` when the node runs and its state is durable, unless this link has ended by then."""
+        """Call `action` once the node is executing and its state is durable, unless this link has ended by then.
+
+        With a `delay_ms`, wait that long first.
+        """
         if delay_ms:
             self._executor.host.call_later(delay_ms / 1000, partial(self.soon, action))
         elif self._node.executor is self._executor:
@@ -200,7 +206,7 @@ class SimulatedLink:
     add_reads = add_input
 
     def go_on(self) -> None:
-        """Start the requests behind a pause."""
+        """Start the requests that have waited for the proxy's acknowledgement of earlier replies."""
         self.soon(self.advance)
 
     def end_input(self) -> None:
@@ -214,7 +220,10 @@ class SimulatedLink:
         return slot.fill
 
     def advance(self) -> None:
-        """Collect replies and start requests. A turn may end anywhere, so that a round takes several entries."""
+        """Send the replies that are ready, and start the queued requests that need not wait.
+
+        At random it stops after any request and continues later, so that the writes of a round go into several entries.
+        """
         slots, time = self.slots, self._node.time
         while not self.is_closed:
             while slots and (reply := slots[0].reply) is not None:
@@ -233,9 +242,9 @@ class SimulatedLink:
             self.end.fence(self.defer())
 
     def _must_wait(self, name: bytes) -> bool:
-        """Whether the next request must wait.
+        """Whether the next request, the command `name`, must wait before it starts.
 
-        At random, a read behind writes joins their lane or awaits their replies.
+        For a read behind writes, chance decides whether it joins their lane now or waits for their replies.
         """
         if self.slots and not isinstance(self.slots[-1], _Write):
             return True
@@ -287,17 +296,17 @@ class SimulatedLink:
         return PortableState(b"", 2, 0, "", {}, False, len(self.subscriptions), -1, False)
 
     def restore(self, state: PortableState) -> None:
-        """Do nothing: the requests of `Resume` restore the subscriptions."""
+        """Do nothing: on a resumed link, the requests in the proxy's `Resume` frame restore the subscriptions."""
 
     # --- messages ---
 
     @property
     def delivered_version(self) -> int:
-        """The version up to which the node has delivered all logged messages."""
+        """The version up to which the node has delivered all Pub/Sub messages in the log to their subscribers."""
         return self._executor.messages.cursor
 
     def after_deliveries(self, task: Task) -> None:
-        """Run a task now, since a delivery takes no time."""
+        """Run a task that must follow the deliveries of messages: now, since a simulated delivery takes no time."""
         deque(task, maxlen=0)
 
     def _subscribe(self, channel: bytes) -> Task:
@@ -333,7 +342,11 @@ class SimulatedLink:
         self._to_proxy(data)
 
     def send_last_frame(self, data: bytes, *, has_replies: bool) -> None:
-        """Close after this frame. Only a circuit that needs something from behind a horizon may be closed."""
+        """Send the frame that closes the circuit, and close the connection.
+
+        This is reported as a violation unless the circuit needs records or messages from behind a horizon, which may
+        have been deleted.
+        """
         ((header, _, _),) = ProxyFrameReader(TO_PROXY).feed(data)
         if not any(self._is_behind(header, each) for each in (self._horizons_at_start, self._horizons())):
             self._node.cluster.oracle.report("a failover is a pause", f"{self.end.circuit.id.decode()} gets {header}")

@@ -67,11 +67,14 @@ class SimulatedClient:
 
     # Rules that mutants break.
     no_response_is_unknown = True
-    """A write without a response may still take effect."""
+    """Whether the client follows the rule that a write without a response may still take effect."""
     doubt_remains = True
-    """After an attempt that may still take effect, no refusal of a later attempt is definite unless it is final."""
+    """Whether the client follows the rule that a write stays in doubt after an attempt that may still take effect.
+
+    The refusal of a later attempt is then definite only if its result `is_final`.
+    """
     learns_from_reads = True
-    """No later session read may return anything older than what was read."""
+    """Whether the client keeps the session token of a read, so that no later session read returns anything older."""
 
     def __init__(self, name: str, cluster: SimulatedCluster, history: list[Operation], workload: Workload) -> None:
         self.name = name
@@ -140,7 +143,10 @@ class SimulatedClient:
         )
 
     def _grow(self, key: str, grown: Callable[[str | None], str]) -> _Flow:
-        """Compare-and-set on the last value read; read the key first if none is known."""
+        """Replace a key's value by `grown(value)`, with a compare-and-set on the last value read.
+
+        If no value is known, read the key instead, for a later call.
+        """
         if key not in self.known:
             return self._refresh(key)
         value, version = self.known.pop(key)
@@ -219,7 +225,10 @@ class SimulatedClient:
             self._learn(response.session)
 
     def _read_under_lease(self, call_id: int, node: str, key: str, deadline: float, _: Replica) -> None:
-        """Serve a committed read as the servers do: at some time after the lease or a round has allowed it."""
+        """Serve a committed read as the real servers do, at some time after the core has allowed it.
+
+        The core allows it under the leader's lease, or after a round that confirms the leader's epoch.
+        """
         host = self.cluster.nodes[node]
 
         def on_result(result: CoreResult) -> None:
@@ -320,7 +329,7 @@ class SimulatedClient:
                 self.known.pop(key, None)
 
     def _classify(self, response: CallResult, request_id: str) -> tuple[OperationOutcome, int, bool]:
-        """Classify one write attempt: its fate, the version that goes with it, and whether to retry."""
+        """Classify the response to one write attempt: its outcome, its version (or 0), and whether to retry."""
         no_response = (
             (OperationOutcome.UNKNOWN, 0, True) if self.no_response_is_unknown else (OperationOutcome.FAILED, 0, False)
         )

@@ -37,7 +37,7 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     range_bytes: int
     """The size limit of one catch-up range."""
     commit_ms: tuple[float, float]
-    """Bounds of the commit latency."""
+    """The shortest and the longest time that a node's disk takes to commit a transaction."""
     write_timeout_ms: float = Settings.write_timeout_ms
     spares: tuple[str, ...] = ()
     """Nodes that run beside the `members`, and may be added."""
@@ -62,7 +62,7 @@ class SimulatedCluster:
         self.cluster_id = ""
         """The id of the first cluster that was bootstrapped."""
         self.on_second_cluster: Callable[[], None] = lambda: None
-        """Called when a node of another cluster has found that out."""
+        """Called when a node finds out that its cluster is a second one, and not the one bootstrapped first."""
         self.on_event: Callable[[SimulatedNode, Event, Sequence[Effect]], None] | None = None
         """Called after each event that a node of this cluster has handled."""
         self._mutant = mutant
@@ -71,7 +71,7 @@ class SimulatedCluster:
             self.nodes[name] = self.part(SimulatedNode)(name, self)
 
     def part[Part](self, correct: type[Part]) -> type[Part]:
-        """The class to use for a part of the simulation: the mutant if it is a subclass of the correct class."""
+        """The class to use in place of `correct`: this run's mutant if that is a subclass of it, and else `correct`."""
         return self._mutant if issubclass(self._mutant, correct) else correct
 
     @classmethod
@@ -126,7 +126,10 @@ class SimulatedCluster:
     # --- leadership ---
 
     def serving(self) -> list[SimulatedNode]:
-        """The nodes that serve as the leader, as far as they know. Those of a second cluster are left out."""
+        """The nodes that serve as the leader, as far as they know.
+
+        Nodes of a second cluster, bootstrapped beside the first one, are left out.
+        """
         return [node for node in self.nodes.values() if node.serving and not node.is_astray]
 
     def can_write(self) -> bool:

@@ -58,7 +58,10 @@ class CommandRun(msgspec.Struct):
 
 
 class _Shown(NamedTuple):
-    """A state that must be that of its key after one of the versions `first` to `last`."""
+    """A value of a key that a node has shown, to be checked against the log at the end.
+
+    The key must have had this value after one of the versions `first` to `last`.
+    """
 
     how: str
     key: str
@@ -66,7 +69,7 @@ class _Shown(NamedTuple):
     first: int
     last: int
     epoch: int = 0
-    """If set, the state need not be committed, as long as it was in the log of this epoch's leader."""
+    """If not 0, the value need not be committed, as long as the key had it in the log of this epoch's leader."""
 
 
 class _Delivery(NamedTuple):
@@ -114,12 +117,18 @@ class CollectionLedger:
                     self._drained[replica.epoch] = replica.log.last
 
     def note_trusted(self, how: str, log: Log) -> None:
-        """Note the trusted state of all keys."""
+        """Note the value of each collection key at the trusted prefix of `log`, for `check`.
+
+        `how` describes the source of the values in the message of a violation.
+        """
         for key in COLLECTION_KEYS:
             self._shown.append(_Shown(how, key, value_of(log.rows.find(key)), log.trusted, log.trusted))
 
     def read(self, replica: Replica) -> None:
-        """Read all keys: the committed state on a leader, and the local state anywhere."""
+        """Read all collection keys at a node, and note the values for `check`.
+
+        A leader gets committed reads, and any node gets local reads.
+        """
         log, is_current = replica.log, replica.epoch == self.cluster.oracle.last_epoch
         for key in COLLECTION_KEYS:
             if replica.serving:
@@ -147,7 +156,7 @@ class CollectionLedger:
     # --- checking ---
 
     def check(self, leader: Replica, members: Sequence[SimulatedNode]) -> None:
-        """Check everything, once the members have converged."""
+        """Check all noted values, commands and jobs against the leader's log, once the members have converged."""
         for node in members:
             assert node.replica is not None
             self.note_trusted(f"{node.name} in the end", node.replica.log)
@@ -218,10 +227,10 @@ class CollectionLedger:
 
 
 def _unreported(receipts: KeyHistory, version: int, key: str, runs: Sequence[CommandRun]) -> set[bytes]:
-    """The elements or members of a key that an entry may move without a result for any client.
+    """The elements or members that the entry of `version` may add to or take from `key` with no result for a client.
 
-    The entry may give back the elements of the pop receipts that it removes. And a pop whose client has gone ends as if
-    it had given up.
+    That happens in two ways. The entry may give back the elements of the pop receipts that it removes. And a pop whose
+    client has gone ends as if it had given up.
     """
     before, after = (set(() if each is None else each.elements) for each in map(receipts.at, (version - 1, version)))
     moved = Counter(

@@ -27,7 +27,10 @@ FINAL_HOLD_MS = 50.0
 """Pop receipts are held this long once the faults are over."""
 
 STALLED_TICKS = 2
-"""The number of ticks after which it is a violation that a waiter has not been woken although its key has elements."""
+"""For how many of the executor's ticks a blocking pop may stay asleep while its key has elements.
+
+Reaching this number is a violation.
+"""
 
 _FIELDS = [b"f%d" % number for number in range(12)]
 
@@ -92,9 +95,9 @@ class _BlockingPop:
         self.ledger, self.others, self.then = ledger, others, then
         self.is_abandoned = False
         self.attempts: list[int] = []
-        """The number of each attempt, in the order of all commands."""
+        """For each attempt to pop, its number in the sequence of all commands that have run."""
         self.misses: list[int] = []
-        """The numbers of the attempts that found nothing."""
+        """Those of the numbers in `attempts` at which the pop found nothing."""
 
     def attempt(self, state: State) -> Found | None:
         self.attempts.append(next(self.ledger.numbers))
@@ -110,7 +113,10 @@ class _BlockingPop:
         return None
 
     def _check_turn(self) -> None:
-        """Report a violation if an older waiter for these keys had no attempt since this one last found nothing."""
+        """Report a violation if this pop is tried ahead of an older one that waits for the same keys.
+
+        That is so if the older pop had no attempt since this one last found nothing.
+        """
         for other in self.others if self.misses else ():
             is_older = other.misses and other.misses[0] < self.attempts[0] and other.attempts[-1] < self.misses[-1]
             if is_older and other.is_waiting and {*self.waiter.keys} <= {*other.waiter.keys}:
@@ -127,13 +133,16 @@ class _BlockingPop:
 
 
 class CollectionWorkload:
-    """The clients of a run with collections, and a reader of all nodes."""
+    """The clients that use collections in one run, and a periodic read of the collections at all nodes."""
 
     def __init__(self, ledger: CollectionLedger, plan: SeedPlan) -> None:
         self.ledger, self.cluster, self.plan = ledger, ledger.cluster, plan
         self.stopped = False
         self.pops: dict[Executor, dict[_BlockingPop, int]] = defaultdict(dict)
-        """The blocking pops without a result, each with the number of ticks for which it should have been woken."""
+        """For each executor, its blocking pops that have no result yet.
+
+        Each has the number of ticks for which it should already have been woken.
+        """
         self._clients = [_Client(f"q{n}", self, is_worker=n % 3 > 0) for n in range(plan.collection_clients)]
         self.cluster.on_event = self._on_event
 
@@ -162,7 +171,10 @@ class CollectionWorkload:
         self.ledger.note_event(node.executor.replica, event, effects)
 
     def _tick(self, executor: Executor) -> None:
-        """Check that nobody waits while there is something to take, and no other pop is about to."""
+        """On each tick of an executor, check that no blocking pop sleeps while its key has elements.
+
+        It may sleep if another pop is about to take them.
+        """
         executor.pop_receipts.hold_ms = FINAL_HOLD_MS if self.stopped else self.plan.receipt_hold_ms
         pops, replica = self.pops[executor], executor.replica
         if not pops or not replica.serving or replica.leadership is None:

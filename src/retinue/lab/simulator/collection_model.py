@@ -91,7 +91,7 @@ class ModelCommand(NamedTuple):
 
 
 class KeyHistory:
-    """The states that a log gives one key."""
+    """The successive values of one key, computed from its writes in a log."""
 
     def __init__(self, writes: Iterable[Row]) -> None:
         self.versions = [0]
@@ -110,7 +110,7 @@ class KeyHistory:
             self.values.append(value)
 
     def between(self, first: int, last: int) -> list[Value | None]:
-        """The states after each of these versions."""
+        """The values that the key has had after the versions from `first` to `last`, in order."""
         return self.values[bisect_right(self.versions, first) - 1 : bisect_right(self.versions, last)]
 
     def at(self, version: int) -> Value | None:

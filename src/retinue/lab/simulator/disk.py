@@ -50,5 +50,8 @@ class SimulatedDisk(MemoryStore):
         return now
 
     def notice_loss(self, node_id: str) -> None:
-        """Record that durable commits are lost. The node that starts on this disk detects that and takes a new id."""
+        """Record in the hard state that this disk has lost durable commits.
+
+        A node that starts on such a disk detects the loss and takes a new id, which is `node_id` here.
+        """
         self.hard = self.hard.after_lost_commits(node_id)

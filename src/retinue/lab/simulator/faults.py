@@ -57,12 +57,21 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
     faults: Mapping[str, int]
     """How many times each fault is injected, by the name of its method in `FaultInjector`."""
     burst: int
-    """Promotions per burst, at most `burst_gap_ms` apart: a take-over can fail on what the last left half done."""
+    """The number of promotions in each burst, which are at most `burst_gap_ms` apart.
+
+    Bursts matter because a take-over can fail on what the previous one has left half done.
+    """
     burst_gap_ms: float
     ambush: float = 0.0
-    """Probability that a node with another disk starts partitioned from the leader, just before a take-over there."""
+    """The probability that a node whose disk was replaced starts partitioned from the leader.
+
+    A node on its side of the partition then takes over just after its start.
+    """
     disaster: bool = False
-    """The run first loses so many disks that one replica of each write is left; an operator must accept the loss."""
+    """Whether the run first loses so many disks that one replica of each write is left.
+
+    An operator must then accept the loss.
+    """
     pipelines: int = 0
     """The number of `PipelineClient`s, in addition to `clients`."""
     flushes: bool = False
@@ -72,9 +81,12 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
     collection_think_ms: float = 0.0
     receipt_hold_ms: float = 0.0
     proxies: int = 0
-    """The number of proxies in `circuit_clients.py`, each with three clients. Not beside collections or flushes."""
+    """The number of proxies in `circuit_clients.py`, each with three clients.
+
+    A plan with proxies must have no collections or flushes.
+    """
     circuit_keep_ms: float = 0.0
-    """If set, leaders keep records and messages only for this long."""
+    """If not 0, leaders keep the records of circuits and the logged Pub/Sub messages only for this long."""
     founders: int = 6
     spares: int = 0
     """Further nodes, which `member_faults.py` adds to the cluster."""
@@ -167,9 +179,9 @@ class FaultInjector:
             self._later(1500, self._resume, node, node.incarnation)
 
     def long_step(self) -> None:
-        """A node is silent in a long step.
+        """Inject a long step, during which a random node is silent.
 
-        If that is the only kind of fault, it happens only while all links are up.
+        If long steps are the plan's only kind of fault, one happens only while all links are up.
         """
         node = self._any()
         is_linked = len(self.cluster.network.links) == len(self.names) - 1 and any(
@@ -198,7 +210,7 @@ class FaultInjector:
     # --- disks ---
 
     def slow_disk(self) -> None:
-        """Commits are slow for a while."""
+        """Make the commits of a random node's disk slow for a while."""
         node = self._any()
         node.commit_ms = (5.0, 150.0)
         self.time.note(node.name, "has a slow disk")
@@ -242,10 +254,10 @@ class FaultInjector:
             self._start_replaced(node)
 
     def roll_back(self) -> None:
-        """A node stops, and comes back on a snapshot of its disk from now.
+        """Take a snapshot of a random node's disk now; later, stop the node and restart it on that snapshot.
 
-        It forgets no promise, and only entries that all others trust by then. Any more could be lost before a node can
-        know: see docs/reference/guarantees.md.
+        The node forgets no promise, and only entries that all others trust by then. If it forgot more, that could be
+        lost before a node can know: see docs/reference/guarantees.md.
         """
         node = self._any()
         if self._may_lose(node):
@@ -268,7 +280,7 @@ class FaultInjector:
         self.cluster.start(node.name)
 
     def new_leader_disk(self) -> None:
-        """All nodes stop. The configured leader starts first, on an empty disk; the others start sooner or later."""
+        """Stop all nodes. Start the configured leader first, on an empty disk, and the others after random times."""
         for node in self.nodes.values():
             if node.up:
                 node.crash()
@@ -283,14 +295,17 @@ class FaultInjector:
         self._returned[node.disk.hard.node_id] = max(max(other.disk.log, default=0) for other in self.nodes.values())
 
     def _start_replaced(self, node: SimulatedNode) -> None:
-        """Start a node on another disk."""
+        """Start a node whose disk was replaced, after a random time or, by chance, through `_ambush`."""
         if self.time.chance(self.plan.ambush):
             self._ambush(node)
         else:
             self._later(600, self.cluster.start, node.name)
 
     def _ambush(self, node: SimulatedNode) -> None:
-        """Start a node partitioned from the leader, just before a node that lacks the last writes takes over there."""
+        """Start a node partitioned from the leader, and just after that promote a node on its side of the partition.
+
+        The aim is a take-over by a node that lacks the last writes.
+        """
         random, others = self.time.random, [name for name in self.names if name != node.name]
         leading = [other.name for other in self.cluster.serving() if other is not node]
         hidden = sorted({random.choice(leading or others), random.choice(others)})
@@ -301,13 +316,19 @@ class FaultInjector:
         self.time.after(random.uniform(5, 60), self._do, self._promote_one_of, left)
 
     def _may_lose(self, node: SimulatedNode) -> bool:
-        """Whether losing this disk too is tolerated: each write keeps a replica, and writes have a quorum."""
+        """Whether the cluster tolerates the loss of this node's disk, on top of the disks that are lost already.
+
+        Each write must keep a replica, and new writes must still have a quorum.
+        """
         useless = sum(not self._has_a_vote(other) for other in self.nodes.values() if other is not node)
         tolerated = min(2, self.plan.write_quorum, len(self.names) - 1 - self._quorum_max)
         return useless < tolerated and self._has_a_vote(node) and node.up
 
     def _has_a_vote(self, node: SimulatedNode) -> bool:
-        """Whether a node's hard state gives it a vote. A disk that came back must have been readmitted since."""
+        """Whether a node's hard state gives it a vote.
+
+        If the node runs on an old disk that came back, the cluster must have readmitted that disk since its return.
+        """
         hard = node.disk.hard
         known = {} if hard.configuration is None else hard.configuration.members
         returned = self._returned.get(hard.node_id)
@@ -327,7 +348,10 @@ class FaultInjector:
             self.cluster.start(name)
 
     def accept_loss(self) -> None:
-        """Accept a loss, as an operator does when all nodes are running and nothing else has helped."""
+        """Promote a node with `accept_loss`, if no node can write.
+
+        An operator does that when all nodes are running and nothing else has helped.
+        """
         candidates = self.cluster.serving() or self._voters()
         if candidates and not self.cluster.can_write():
             self._promote(self.time.random.choice(candidates), accept_loss=True)
@@ -359,7 +383,7 @@ class FaultInjector:
         node.deliver(PromoteRequested(call_id, accept_loss, self.time.now_ms + PROMOTION_DEADLINE_MS))
 
     def _supervise(self) -> None:
-        """Promote a random node when none serves, as a coordinator does."""
+        """Act as a coordinator: check periodically, and promote a random node when none serves as the leader."""
         if all(node.paused for node in self.cluster.serving()) and self.time.random.random() < 0.5:
             self._promote_one_of(self.names)
         self.time.after(SUPERVISION_MS, self._do, self._supervise)
@@ -372,7 +396,10 @@ class FaultInjector:
             node.deliver(ConfigureRequested(call_id, wanted, self.time.now_ms + 500))
 
     def inject(self) -> None:
-        """A client injects an entry into a node, under a version that a leader has assigned or soon will."""
+        """Send a random node a provisional entry, as a client can.
+
+        Its version is one that a leader has assigned or soon will.
+        """
         node = self.nodes[self.time.random.choice(self.names)]
         if node.replica is not None:
             version = node.replica.log.trusted + self.time.random.randint(1, 4)
@@ -421,7 +448,7 @@ class FaultInjector:
     # --- the end ---
 
     def end(self) -> None:
-        """End all faults and repair everything. With probability 1/2, restart all nodes."""
+        """End all faults, and repair the network and every node. In half of the runs, also restart all nodes."""
         self.over = True
         self.time.note("", "all faults are over")
         self.cluster.network.heal_all()
@@ -471,7 +498,10 @@ LONG_STEPS_SHARE = 0.25
 
 
 def plan_of(seed: int, draw: Callable[[random.Random], SeedPlan]) -> SeedPlan:
-    """The plan that a seed draws. Some also get long steps, or collections unless a flush would delete their jobs."""
+    """The plan that `draw` makes from a seed, to which some seeds add long steps or clients of collections.
+
+    A plan with flushes gets no such clients, because a flush would delete the jobs in their lists.
+    """
     plan = draw(rng := random.Random(f"plan {seed}"))
     if random.Random(f"long steps {seed}").random() < LONG_STEPS_SHARE:
         plan = _changed(plan, {"long_step": 6})
@@ -577,7 +607,7 @@ def _changed(plan: SeedPlan, faults: Mapping[str, int], **changes: object) -> Se
 
 
 def draw_scattered(rng: random.Random) -> SeedPlan:
-    """A plan with reordered and lost entries under frequent take-overs: holes and conflicting entries."""
+    """A plan with reordered and lost entries under frequent take-overs, for logs with holes and conflicting entries."""
     plan = draw_mixed(rng)
     return _changed(
         plan,

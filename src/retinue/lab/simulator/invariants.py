@@ -1,7 +1,8 @@
 """The invariants of one node's memory that cost too much for an assertion in the core.
 
-Each function yields the invariants that its part has broken. They read the log's lazy index of keys only while versions
-commit out of order: reading fills the index, which could hide a bug that needs it to be incomplete.
+Each function checks one part of a replica, and yields the invariants that are broken there. The functions read the
+log's lazy index of keys only while versions commit out of order: reading fills the index, which could hide a bug that
+needs it to be incomplete.
 """
 
 from collections.abc import Iterator

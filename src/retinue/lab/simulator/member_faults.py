@@ -21,18 +21,21 @@ CHANGE_TIMEOUT_MS = 700.0
 
 
 class MemberFaults(FaultInjector):
-    """The faults of a plan with spare nodes. A node is reached by its name, so locations are only stored."""
+    """The fault injector for a plan with spare nodes, which also adds, removes and replaces members.
+
+    The simulated network reaches a node by its name, so the `Location` of a member is stored but never used.
+    """
 
     def __init__(self, plan: SeedPlan, cluster: SimulatedCluster) -> None:
         super().__init__(plan, cluster)
         self._spare_followers = int(plan.has("wipe", "damage", "replace_member"))
-        """While disks are lost, there must be a follower that a write can do without."""
+        """How many followers the write quorum must leave to spare: 1 if the plan loses disks, and else 0."""
         cluster.on_second_cluster = lambda: self._later(600, self._end_second_cluster)
 
     # --- changes ---
 
     def change_members(self) -> None:
-        """Request an addition or a removal from every node that believes it leads."""
+        """Request the addition or the removal of a member, at every node that believes it leads."""
         if not self.cluster.can_write():
             self.time.after(self.time.random.uniform(20, 300), self._retry_change)
             return
@@ -77,7 +80,10 @@ class MemberFaults(FaultInjector):
         return Location(f"{self.time.now_ms}", "")
 
     def _draw_quorum(self, followers: int, present: int) -> int | None:
-        """A write quorum for this many followers, never below that of the plan; `None` if there is none."""
+        """Draw a write quorum for this many followers, never below that of the plan; `None` if none is possible.
+
+        Often it is the `present` quorum.
+        """
         choices = range(self.plan.write_quorum, followers + 1 - self._spare_followers)
         if not choices:
             return None
@@ -100,7 +106,10 @@ class MemberFaults(FaultInjector):
             self.time.after(40 * self.time.random.random() ** 2, self._do, self._split, node.name)
 
     def _on_result(self, removed: str, result: CallResult) -> None:
-        """Handle the result of a member change: half of the machines whose removal is reported never run again."""
+        """Handle the result of a member change.
+
+        If it reports that the node `removed` has been removed, then in half of the cases that node never runs again.
+        """
         if removed and isinstance(result, Result) and result.outcome is Outcome.COMMITTED and self.time.chance(0.5):
             self.cluster.kill(removed)
             self.nodes[removed].is_retired = True
@@ -116,7 +125,10 @@ class MemberFaults(FaultInjector):
     # --- a second cluster, which the first node bootstraps if its disk is lost and its settings stay ---
 
     def _end_second_cluster(self) -> None:
-        """End a second cluster as its nodes advise: give them empty disks, and start the first as a follower."""
+        """End a cluster that was bootstrapped beside the first one, in the way that its nodes advise an operator to.
+
+        They get empty disks, and the node that bootstrapped it starts as a follower.
+        """
         for node in [node for node in self.nodes.values() if node.is_astray]:
             self.cluster.kill(node.name)
             node.wipe()
@@ -125,7 +137,10 @@ class MemberFaults(FaultInjector):
             self.cluster.start(node.name)
 
     def end(self) -> None:
-        """End all faults and repair everything. Also end a second cluster, and let no further one begin."""
+        """End all faults and repair everything.
+
+        Also end any cluster that was bootstrapped beside the first one, and let no further one begin.
+        """
         self._end_second_cluster()
         first = self.nodes[self.names[0]]
         if self.cluster.cluster_id and not first.disk.hard.cluster_id:
@@ -148,8 +163,9 @@ class MemberFaults(FaultInjector):
     def _may_lose(self, node: SimulatedNode) -> bool:
         """Whether this node may lose its disk now.
 
-        A member may lose it only while all members vote, by every roster that one of them still uses. A node that is no
-        member needs no such condition, but the first node keeps its disk once it is no member.
+        A member may lose it only while all members have a vote, by every roster that one of them still uses. A node
+        that is no member needs no such condition. The exception is the first node, which could bootstrap a second
+        cluster: it keeps its disk once it is no member.
         """
         if not node.up or not all((each.up or each.is_retired) and not each.is_astray for each in self.nodes.values()):
             return False
@@ -165,7 +181,10 @@ class MemberFaults(FaultInjector):
         return [node for node in super()._voters() if node.up and node.name in members]
 
     def ensure_leader(self) -> None:
-        """Unless a node can write, promote the member that trusts most and has not found its own removal."""
+        """Unless a leader can write, promote the voter with the longest trusted prefix.
+
+        Nodes that know of their own removal from the cluster are passed over if there is another.
+        """
         voters = self._voters()
         able = [node for node in voters if _running(node).election.may_lead] or voters
         if able and not self.cluster.can_write() and not any(map(self._is_receiving_entries, voters)):

@@ -81,7 +81,10 @@ _OWNERS: dict[type, tuple[type, str]] = {
     MessageLog: (Executor, "messages_class"),
     Rounds: (ProxyCircuit, "rounds_class"),
 }
-"""The parts of a replica, an executor and a proxy: the class that uses each part, and under which name."""
+"""For each class that is a part of a replica, an executor or a proxy: the class that owns it, and the attribute.
+
+The owner names the part's class in that attribute, so a subclass of the owner can put a mutant there.
+"""
 
 
 def mutant[Part: type](breaks: str, draw: Callable[[random.Random], SeedPlan] = draw_plan) -> Callable[[Part], Part]:
@@ -96,7 +99,10 @@ def mutant[Part: type](breaks: str, draw: Callable[[random.Random], SeedPlan] = 
 
 
 def _whole(part: type) -> type:
-    """The class that a simulation can replace: for a part of the core, a replica that uses this part."""
+    """The class that a simulation must use to get the mutant `part`.
+
+    For a part in `_OWNERS`, it is a new subclass of the outermost owner, such as a replica, that uses the mutant.
+    """
     for base, (owner, attribute) in _OWNERS.items():
         if issubclass(part, base):
             return _whole(type(f"Mutant{owner.__name__}", (owner,), {attribute: part}))

@@ -27,10 +27,10 @@ SWEEP_MS = 25.0
 """How often each node checks its links."""
 
 INBOX_LIMIT = 400
-"""Messages that may queue at a paused node. Further ones are dropped, and the sender gets `LinkFull`."""
+"""How many messages may queue at a paused node. Further ones are dropped, and the sender gets `LinkFull`."""
 
 Pairs = list[tuple[str, str]]
-"""Directions between two nodes, from the first to the second."""
+"""A list of (sender, receiver) pairs of node names, each of which is one direction between two nodes."""
 
 
 class NetworkFaults(msgspec.Struct):
@@ -49,24 +49,24 @@ class NetworkFaults(msgspec.Struct):
 
 
 class _Link(msgspec.Struct, eq=False):
-    """An open link."""
+    """The state of an open link, which one node has dialed to another, its peer."""
 
     incarnation: int
     """The incarnation of the peer that accepted it."""
     silent_since: float | None = None
     """When the peer stopped responding."""
     full: bool = False
-    """The sender has got `LinkFull`, because the peer is not reading."""
+    """Whether the sender has got `LinkFull`, because the peer is not reading."""
     latest_ms: float = 0.0
-    """Arrival time of the last entry that later entries must not overtake."""
+    """When the last entry that was sent in order on this link arrives. Later such entries must not overtake it."""
     busy_until_ms: float = 0.0
-    """The peer has announced that it may be silent until then."""
+    """The time until which the peer may be silent, because it has announced a long step."""
     announced: dict[str, int] = {}
-    """The number of the last `LongStep` from each end."""
+    """For each of the link's two nodes, the number of the last `LongStep` that has arrived from it."""
 
 
 class _Assigned(NamedTuple):
-    """When an entry got its version, and the simulated delays drawn for it so far, by receiver."""
+    """The timing of one entry: when it got its version, and the simulated delays drawn for it so far, by receiver."""
 
     at_ms: float
     delays_ms: dict[str, float]
@@ -141,7 +141,7 @@ class SimulatedNetwork:
             self.send(sender, to, msgspec.structs.replace(message, entries=at_once))
 
     def _delay_left_ms(self, to: str, epoch: int, version: int) -> float:
-        """How long an entry must still wait. Its delay for this receiver is drawn when it is first needed."""
+        """How much is left of an entry's simulated delay to the node `to`. It is drawn when first needed."""
         assigned = self._assigned.get((epoch, version))
         if assigned is None:
             return 0.0
@@ -294,14 +294,17 @@ class SimulatedNetwork:
 # --- clients ---
 
 Query = Callable[[Replica], None]
-"""A request that is not an event of the core: a read that never waits, or a write for the executor."""
+"""A function that a node calls with its replica, for a request that is not an event of the core.
+
+Such requests are a read that never waits, and a write for the executor.
+"""
 
 
 class NoResponse(msgspec.Struct, frozen=True):
     """The outcome of a call that got no response."""
 
     refused: bool
-    """The node never received the request."""
+    """Whether the node is known never to have received the request."""
     detail: str
 
 
@@ -372,7 +375,7 @@ class Calls:
                 self.time.after(self._latency_ms(), self._end, call_id, lost)
 
     def close(self) -> None:
-        """End all open calls without a response."""
+        """End all client calls in flight with `NoResponse`, because the cluster is closed."""
         for call_id in list(self._open):
             self._end(call_id, NoResponse(False, "The simulated cluster was closed before it responded."))
 

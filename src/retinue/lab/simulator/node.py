@@ -65,7 +65,7 @@ BROKEN_STREAMS = 0.1
 TASK_SLICE_MS = 2.0
 
 AGEING_MS = 700.0
-"""How often the history of a node ages."""
+"""How often a node marks its older versions as too old for the history of watches; see `_age_history`."""
 
 _TICK = Tick()
 
@@ -91,12 +91,12 @@ class SimulatedNode:
         self.is_retired = False
         """The node was removed, and is never started again."""
         self.may_bootstrap = True
-        """Whether the node's settings still let it bootstrap.
+        """Whether the node's settings still let it bootstrap a cluster.
 
-        They are corrected once it has bootstrapped a second cluster.
+        They are corrected once it has bootstrapped a second cluster beside the first one.
         """
         self.verdict: ExclusionReason | None = None
-        """Why the running process is shut out."""
+        """Why the node has shut itself out of the cluster since its latest start; `None` if it has not."""
         self.commit_ms = cluster.setup.commit_ms
         self.inbox: list[Event | Query] = []
         self._scheduled = False
@@ -108,12 +108,12 @@ class SimulatedNode:
 
     @property
     def up(self) -> bool:
-        """Whether the process is running (it may be paused)."""
+        """Whether the node's process is running; a paused one counts."""
         return self.replica is not None
 
     @property
     def cluster_id(self) -> str:
-        """The cluster that the node belongs to; empty if it is blank."""
+        """The id of the cluster that the node belongs to; empty if it belongs to none yet."""
         return (self.replica or self.disk.hard).cluster_id
 
     @property
@@ -204,14 +204,17 @@ class SimulatedNode:
         self.time.note(self.name, f"gets its old disk {disk.hard.node_id} back")
 
     def roll_back(self, snapshot: SimulatedDisk) -> None:
-        """Set the disk of the stopped node back to a snapshot. Nothing on it shows that."""
+        """Set the disk of the stopped node back to a snapshot. Nothing on the disk shows that it was set back."""
         assert self.replica is None
         self.disk = snapshot
         self.cluster.oracle.forget(self.name)
         self.time.note(self.name, f"is set back to a snapshot, and trusts up to version {snapshot.hard.trusted}")
 
     def hear_of(self, other: SimulatedNode, called: str = "") -> None:
-        """Consider the standing of another node, as after an inquiry. A node is reached by name, so none is cloned."""
+        """Let this node judge its own membership by the standing of `other`, as a real node does after an inquiry.
+
+        The simulated network reaches a node by its name, so no node is ever a clone.
+        """
         if self.replica is None or other.replica is None or not other.is_synced or self.verdict:
             return
         standing = standing_of(other.replica, {}, other.verdict, self.cluster.cluster_id)
@@ -294,7 +297,10 @@ class SimulatedNode:
                 self._run(incarnation)
 
     def _age_history(self) -> None:
-        """End the history at a recent version now and then, in two of three incarnations."""
+        """Every `AGEING_MS`, mark the versions up to a recent one as too old for the history of watches.
+
+        The node does so only in two of every three values of `incarnation`, which counts its starts and crashes.
+        """
         assert self.replica is not None
         if self.incarnation % 3 and self.time.now_ms % AGEING_MS < self.cluster.setup.tick_ms:
             compaction = self.replica.compaction
@@ -339,7 +345,10 @@ class SimulatedNode:
             self._wake()
 
     def _check_invariants(self) -> None:
-        """Check the replica's memory, unless it is a mutant's: that must be caught by what clients and disks show."""
+        """Raise `BrokenPromise` if the replica's state in memory breaks an invariant.
+
+        A mutant replica is not checked here, because it must be caught by what clients and disks show.
+        """
         assert self.replica is not None
         if type(self.replica) is Replica and (broken := next(broken_invariants(self.replica), None)):
             raise BrokenPromise(broken, f"{self.name} at {self.time.now_ms:.1f} ms")
@@ -347,7 +356,8 @@ class SimulatedNode:
     def _events(self, others: list[Effect]) -> Iterator[Event]:
         """Yield the events of one cycle: those in the inbox, then the executor's writes.
 
-        Requests that need no event are served before them, so that they see only durable state.
+        The inbox's requests that need no event (`Query`) are served before any event, so that they see only durable
+        state.
         """
         assert self.replica is not None
         waiting, self.inbox = self.inbox, []

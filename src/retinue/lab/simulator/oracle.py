@@ -29,7 +29,7 @@ _MOST_VIOLATIONS = 20
 
 
 class BrokenPromise(Exception):
-    """The core has broken one of its invariants, so the run cannot continue."""
+    """The error for a broken invariant of the core, after which the simulated run cannot continue."""
 
     def __init__(self, check: str, detail: str) -> None:
         super().__init__(f"{check}: {detail}")
@@ -41,10 +41,10 @@ class Oracle:
 
     def __init__(self, members: Sequence[str], write_quorum: int) -> None:
         self.ambiguous = False
-        """Whether the write quorum changes in this run, or disks are replaced.
+        """Whether the oracle may count replicas of an entry that the nodes did not count.
 
-        The oracle then counts replicas that the nodes did not, and several entries of a version may seem to have
-        enough.
+        That is so if the write quorum changes in this run, or disks are replaced. Several entries of a version may then
+        seem to have enough replicas.
         """
         self.bits = {name: 1 << index for index, name in enumerate(members)}
         self.replicas = replicas_needed(write_quorum)
@@ -59,7 +59,7 @@ class Oracle:
         self.acknowledged: dict[int, str] = {}
         self.version_of: dict[str, int] = {}
         self.verdicts: dict[str, ExclusionReason] = {}
-        """The last verdict of each node that has shut itself out."""
+        """For each node that has shut itself out of the cluster, its last reason."""
         self._accepts: dict[int, dict[int, tuple[int, Entry]]] = defaultdict(dict)
         self._hard: dict[str, HardState] = {}
         self._leaders: dict[int, str] = {}
@@ -115,7 +115,7 @@ class Oracle:
                     self._compare(row, f"{name} trusts")
 
     def shut_out(self, name: str, verdict: ExclusionReason, *, is_astray: bool) -> None:
-        """Check the verdict that a node has reached about itself."""
+        """Check that a node was right to shut itself out of the cluster, for the reason `verdict`."""
         self.verdicts[name] = verdict
         if verdict is ExclusionReason.REMOVED:
             entries = [entry for accepts in self._accepts.values() for _, entry in accepts.values()]
@@ -126,7 +126,7 @@ class Oracle:
             self.report("no member is shut out", f"{name}: {verdict}")
 
     def forget(self, name: str) -> None:
-        """Allow a node's hard state to go back once, because its disk does."""
+        """Forget a node's last hard state, so that the next one may be older: its disk is set back to a snapshot."""
         del self._hard[name]
 
     def holds(self, name: str, hard: HardState) -> None:
@@ -142,10 +142,10 @@ class Oracle:
     # --- decided entries ---
 
     def _decide(self, version: int, who: str, fits: Callable[[Entry], bool]) -> Entry | None:
-        """The committed entry of a version, fixed when a node first treats the version as committed.
+        """The committed entry of a version. The oracle fixes it when a node first treats the version as committed.
 
-        The entry must have been on enough nodes in one epoch. If that seems true of several, the first one that `fits`
-        this node's claim is chosen.
+        The entry must have been on enough nodes in one epoch. If that seems true of several entries, the first one is
+        chosen that `fits` what this node takes to be committed.
         """
         decided = self.decided.get(version)
         if decided is not None:
@@ -221,7 +221,10 @@ class Oracle:
                 state[key] = 0 if row.deleted else version
 
     def check_rosters(self, configuration: Configuration, founders: Sequence[str]) -> None:
-        """At the end, check that each version was on `W` members of the roster before it, in one epoch."""
+        """At the end of a run, check that `W` members accepted each committed version in one epoch.
+
+        Only the members of the roster that was in force before that version count.
+        """
         for version in range(1, len(self.decided) + 1 if len(founders) < len(self.bits) else 0):
             if (entry := self.decided.get(version)) is None:
                 return

@@ -32,7 +32,10 @@ def _text(row: Row | None) -> str | None:
 
 
 class _Operation:
-    """A command that reads the keys `read`, and writes `wanted` if `allows` accepts the values found."""
+    """A simulated command for the executor, with its observations.
+
+    It reads the keys in `read`, and writes the values in `wanted` if the function `allows` accepts what it has read.
+    """
 
     needs_confirmation = True
 
@@ -47,13 +50,19 @@ class _Operation:
         self.expires_ms = 0
         self.watched: WatchedKeys | None = None
         self.watched_at = 0
-        """The last version when the operation's keys were watched."""
+        """The last version in the node's log at the time of the `WATCH` of the operation's keys."""
         self.replica: Replica | None = None
         self.arrived_ms = 0.0
         self.passed_ms = 0.0
-        """When the operation arrived, or when a later write of its keys last committed while it was waiting to run."""
+        """When the operation was last overtaken: a later write of its keys committed while it was waiting to run.
+
+        Until that happens, it is the time of the operation's arrival.
+        """
         self.passes_left = 0
-        """How many more writes may overtake the operation: at first, one for each client that was waiting before it."""
+        """How many more writes may overtake the operation before it counts as starved.
+
+        At first that is one for each client that was waiting before it.
+        """
         self.has_run = False
         self.found: Values = {}
         self.written: Values = {}
@@ -174,7 +183,10 @@ class PipelineClient:
         self.time, self.random = cluster.time, cluster.time.random
         self.stopped = self.busy = False
         self.connections = 0
-        """How often the client has reconnected after a timeout. What it sent before may still take effect."""
+        """How often the client has reconnected after a timeout.
+
+        The commands that it sent on earlier connections may still take effect.
+        """
         self._round = self._values = 0
         self._unfinished: set[_Operation] = set()
 
@@ -282,7 +294,10 @@ class PipelineClient:
                 executor.submit(lane, operation)
 
     def _update(self, executor: Executor) -> None:
-        """Send an update through the executor's fast path for counters, or through a lane if that declines it."""
+        """Send a command that reads and writes one key, through the executor's fast path for counters.
+
+        If the fast path declines the command, it goes through a lane.
+        """
         key = self.random.choice(KEYS)
         (operation,) = self._arrived(executor, [_Operation(self, (key,), {key: self._new_value()}, lambda _: True)])
         if not executor.fast_paths.try_update(operation):
@@ -330,7 +345,8 @@ class PipelineClient:
     def _read(self, executor: Executor) -> None:
         """Read all keys, as `MGET` does.
 
-        A replaced leader may return stale values, so it gets a no-op write instead.
+        A leader that has been replaced may return stale values, so there the read is submitted as a write that changes
+        nothing.
         """
         replica, now_ms = executor.replica, executor.host.wall_ms()
         if self.ledger.is_current(replica):

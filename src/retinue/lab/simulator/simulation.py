@@ -155,7 +155,10 @@ class Simulation:
             self._freeze_in_a_long_step()
 
     def _freeze_in_a_long_step(self) -> None:
-        """Freeze the leader just after an announcement. If the others are enough to replace it, they soon do."""
+        """Freeze the leader just after it has announced a long step.
+
+        Check that the other nodes soon replace it, if they are enough to elect a leader.
+        """
         nodes, limits = self.cluster.nodes.values(), self.plan.limits
         leader = next((node for node in nodes if node.leadership), None)
         if leader is None or leader.replica is None or any(node.paused for node in nodes):
@@ -170,7 +173,10 @@ class Simulation:
         leader.resume()
 
     def _lose_disks(self) -> None:
-        """Lose disks, and accept the loss until the cluster can write again. Then one of the disks comes back."""
+        """Play a disaster: wipe many disks, and promote with `accept_loss` until the cluster can write again.
+
+        Then one of the lost disks comes back.
+        """
         self.time.run_until(self.time.now_ms + 300)
         self.faults.lose_disks()
         self.time.run_until(self.time.now_ms + 300)
@@ -212,7 +218,11 @@ class Simulation:
         return False
 
     def _equal(self) -> bool:
-        """Whether one node leads and reaches all others, and all nodes trust all of its entries, durably."""
+        """Whether the cluster has converged.
+
+        One node must lead and reach all other members, and every member must trust all of the leader's entries,
+        durably.
+        """
         serving = self.cluster.serving()
         leadership = serving[0].leadership if len(serving) == 1 else None
         if leadership is None or leadership.reachable < len(self._members()) - 1:

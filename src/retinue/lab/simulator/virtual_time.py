@@ -18,7 +18,10 @@ from contextvars import Context
 from typing import Any, TypeVarTuple, Unpack
 
 IDLE_TIMEOUT_MS = 3_600_000.0
-"""If no asyncio timer is set and a world wakes no task in this time, it never will: its nodes only tick."""
+"""The virtual time after which the event loop gives up if the simulation wakes no task and no asyncio timer is set.
+
+The simulation will then never wake one: its nodes only tick.
+"""
 
 LIMIT_S = 1e7
 """A run fails after this much virtual time: asyncio adds a nanosecond to its clock, which larger floats lose."""
@@ -70,7 +73,7 @@ class VirtualTime:
         return True
 
     def note(self, place: str, text: str) -> None:
-        """Add a line to the trace, if there is one."""
+        """Add a line with the time, `place` and `text` to the run's trace, if tracing is on."""
         if self.trace is not None:
             self.trace.append(f"{self.now_ms:10.3f}  {place:<10} {text}")
 
@@ -80,14 +83,17 @@ class VirtualTime:
 
 
 class _JumpingSelector(selectors.DefaultSelector):
-    """A selector that never sleeps: where the loop would wait for a file, virtual time passes instead."""
+    """A selector for `VirtualLoop` that never sleeps: where the loop would wait for I/O, virtual time passes."""
 
     def __init__(self, jump: Callable[[float | None], None]) -> None:
         super().__init__()
         self._jump = jump
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        """Return the files that are ready. If there are none, let `timeout` seconds (`None`: any time) pass."""
+        """Return the sockets and files that are ready for I/O.
+
+        If there are none, let `timeout` seconds of virtual time pass; `None` sets no limit.
+        """
         ready = super().select(0)
         if not ready:
             self._jump(timeout)

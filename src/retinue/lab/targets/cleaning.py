@@ -13,7 +13,10 @@ from retinue.lab.targets.retinue_discovery import POLL_S, newest_leader
 from retinue.plumbing.polling import Polls
 
 TIMEOUT_S = 20.0
-"""How long the deletion may go without progress: enough for an election, and for the writes that are in flight."""
+"""How long the deletion of a run's keys may go without progress.
+
+It is enough for an election, and for the writes that are in flight.
+"""
 
 KEYS_PER_BATCH = 1000
 

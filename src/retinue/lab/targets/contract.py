@@ -56,7 +56,7 @@ class Written(msgspec.Struct, frozen=True, kw_only=True):
     delays_ms: Mapping[str, float] | None = None
     """The simulated delay drawn for each follower."""
     session: str = ""
-    """The session token with which a read sees this write."""
+    """The session token that a later read must send to be sure to see this write."""
     detail: str = ""
     """The error message of a failure."""
     status: int = 0
@@ -135,7 +135,7 @@ class Target(ABC):
     idempotent = False
     """Whether a write that is retried with the same `request_id` takes effect only once."""
     hides_undecided = False
-    """Whether a follower exposes a write only after it learns that the write is committed."""
+    """Whether a read at a follower returns a write only after the follower has learned that the write is committed."""
     unreadable = ""
     """Why some nodes cannot be read, if that is known beforehand."""
     settings: QuorumControl | None = None
@@ -154,9 +154,10 @@ class Target(ABC):
 
     @property
     def chunks(self) -> int | None:
-        """Chunks that another engine's proxies have forwarded to one replica so far; `None` without proxies.
+        """How many chunks of data the delay proxies of another engine have forwarded to one replica so far.
 
-        Several writes may share a chunk, so the delay of in-order links depends on the chunk rate, not the write rate.
+        `None` without proxies. Several writes may share a chunk, so the delay of in-order links depends on the chunk
+        rate, not the write rate.
         """
         return None
 

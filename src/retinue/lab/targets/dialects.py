@@ -20,7 +20,7 @@ class Route(NamedTuple):
 
     method: str
     path: str
-    """May have `{key}` and `{value}`, also in its query."""
+    """The route's URL path, with any query. Both may have the placeholders `{key}` and `{value}`."""
     template: str = ""
     """A custom JSON body, with `{key}` and `{value}` in its strings. If it is empty, the body has those two fields."""
 
@@ -71,7 +71,7 @@ class Dialect(NamedTuple):
 
 
 OWN = "of its own"
-"""The name of a dialect that is not built in."""
+"""The `name` of every `Dialect` that is not built in, but given as routes or discovered."""
 
 DIALECTS = {
     name: Dialect(name, *(Route(*route.split()) for route in routes.split(",")))

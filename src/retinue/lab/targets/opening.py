@@ -27,16 +27,22 @@ class Where:
 
     url: str | None = None
     engine: str = ""
-    """One of `ENGINES`, whose servers are started instead of retinue's."""
+    """The name of an engine in `ENGINES` whose servers are started instead of retinue's; empty for retinue."""
     followers: tuple[str, ...] = ()
     """The followers' addresses, if the server does not report them, or this machine reaches them at other ones."""
     dialect: str | None = None
     """The server's API, if it cannot be discovered."""
     simulated: bool = False
     token: str | None = None
-    """The access token, which is sent only to `url`, `followers` and `named`; `None` reads `RETINUE_TOKEN`."""
+    """The access token; if it is `None`, the variable `RETINUE_TOKEN` has it.
+
+    It is sent only to the addresses in `url`, `followers` and `named`.
+    """
     named: tuple[str, ...] = ()
-    """All nodes that the user named. Unless `followers` fixes their roles, the first that runs stands in for `url`."""
+    """The addresses of all nodes that the user has named.
+
+    Unless `followers` says which of them are followers, the first one that is running is used in place of `url`.
+    """
     write_quorum: int | None = None
     """The write quorum of a server other than retinue."""
     restart: str = ""
@@ -102,7 +108,10 @@ def _check(where: Where) -> None:
 
 
 async def _connect(servers: Pools, where: Where, url: str, seed: int, token: str) -> HttpTarget:
-    """Detect the kind and dialect of the server at `url`, and check that its followers respond."""
+    """Open the running server at `url` as a target.
+
+    This detects whether it is retinue or another server, and its dialect, and checks that its followers respond.
+    """
     leader = servers.at(url)
     named = None if where.dialect is None else named_dialect(where.dialect)
     if is_retinue(await fetch(leader, "/health")):

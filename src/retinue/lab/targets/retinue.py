@@ -231,7 +231,7 @@ class RunningCluster(HttpTarget):
         return True
 
     def _name_of(self, url: str) -> str | None:
-        """The name of the node at an address."""
+        """The name of the cluster's node that has the address `url`; `None` if none has."""
         known = {pool.url: name for name, pool in self._pools.items()} | self._found.urls
         try:
             name = known.get(url) or known.get(parse_address(url).url)

@@ -65,7 +65,7 @@ class DiscoveredCluster:
 
     pools: dict[str, Pool]
     urls: dict[str, str]
-    """Node names by the addresses that the nodes advertise."""
+    """For each address that a node advertises, the name of that node."""
     write_quorum: int
     write_timeout_ms: float
     networks: dict[str, dict[str, object]]
@@ -178,7 +178,7 @@ async def _given_members(servers: Pools, known: Mapping[str, object]) -> dict[st
 
 
 async def _wait_for_returning_leader(pools: Mapping[str, Pool]) -> None:
-    """Wait for a change of the leader that is due, because it would fall into the measurement."""
+    """Wait while a restarted leader is about to take the leadership back, which would disturb the measurement."""
     returning = list(pools.values())
     async for _ in Polls(POLL_S, RETURN_TIMEOUT_S):
         returning = [pool for pool, status in (await _statuses(returning)).items() if _is_returning(status)]
@@ -207,7 +207,10 @@ async def _advertised(servers: Pools, status: Mapping[str, Any], names: Sequence
 
 
 async def _own_status(pool: Pool, known: Mapping[str, object]) -> Mapping[str, object] | None:
-    """A node's status; `None` if it is down. Raises `ClusterError` unless it is in the cluster of the `known` one."""
+    """The status of the node behind `pool`; `None` if it is down.
+
+    Raises `ClusterError` if it belongs to another cluster than the node whose status is `known`.
+    """
     status = (await _statuses([pool])).get(pool)
     if status is not None and status.get("cluster_id") != known.get("cluster_id"):
         raise ClusterError(f"A member advertises {pool.url}, which leads to another server from here: {_NAME_THEM}")

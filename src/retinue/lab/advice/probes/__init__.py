@@ -22,7 +22,10 @@ PAUSE_S = 0.02
 """The pause after each probe, so that probes rarely queue behind each other."""
 
 LONGEST_S = 60.0
-"""No probe starts later than this: with a hanging replica, each one would take the full timeout."""
+"""The time limit for probing a cluster, after which no further probe starts.
+
+With a hanging replica, each probe would take the full timeout.
+"""
 
 NEVER_MS = math.inf
 """The latency of a probe that timed out."""
@@ -39,9 +42,12 @@ class Choice(NamedTuple):
     quorum: int
     nodes: int
     latencies_ms: list[float]
-    """The probe latencies. Empty if the cluster would need a different number of nodes."""
+    """The latency of each probe at this quorum; empty if the quorum needs another cluster size than the present one."""
     spare: int | None = None
-    """How many more replicas can fail while writes succeed; `None` means all that the quorum does not need."""
+    """How many more replicas can fail, with this quorum, while writes still succeed.
+
+    `None` stands for the number of replicas that the quorum does not need.
+    """
 
 
 class Probed(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,9 +69,9 @@ class Probed(msgspec.Struct, frozen=True, kw_only=True):
     write_quorum: int | None = None
     """The current quorum; `None` if each write chooses its own, or no choice describes the configuration."""
     configured: int = 0
-    """The quorum in the cluster's current setting, which the commands in `settings` would replace."""
+    """The quorum in the cluster's present configuration, which running the commands in `settings` would replace."""
     withheld: str = ""
-    """Why a possibly unsafe line is missing from `settings`."""
+    """Why a command that may be unsafe was left out of `settings`; empty if none was."""
     warnings: list[str] = []
     """Problems and peculiarities of this cluster."""
     lower_bound: bool = False
@@ -83,7 +89,10 @@ def every_quorum(latencies_ms: Sequence[list[float]]) -> list[Choice]:
 
 
 def rounds(probes: int) -> Iterator[int]:
-    """Yield up to `probes` round numbers, stopping after `LONGEST_S`; always at least one."""
+    """Yield the numbers 0, 1, ... of up to `probes` rounds of probing.
+
+    No round begins after `LONGEST_S`, but there is always at least one.
+    """
     ends_s = time.monotonic() + LONGEST_S
     for number in range(probes):
         yield number

@@ -112,7 +112,10 @@ def _why_no_new_member(members: Sequence[Mapping[str, Any]], down: Sequence[Mapp
 
 
 def _lines(url: str, members: Sequence[Mapping[str, Any]], *, needs_user: bool) -> tuple[tuple[str, str], ...]:
-    """Commands that add a member. It starts as a learner: a voter that is not running could cost the majority."""
+    """The `etcdctl` commands that add a member to the cluster, each with its purpose.
+
+    The new member starts as a learner, because a voter that is not running could cost the majority.
+    """
     tls = any(address.startswith("https:") for member in members for address in member.get("peerURLs", ()))
     etcdctl = f"etcdctl --endpoints={literal(shlex.quote(url))}{' --user=root' if needs_user else ''}"
     return (

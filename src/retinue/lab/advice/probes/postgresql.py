@@ -55,7 +55,10 @@ FROM pg_settings WHERE name = 'synchronous_standby_names'
 _MESSAGE = (
     "SELECT set_config('synchronous_commit', 'local', true), pg_logical_emit_message(true, 'retinue-lab-advice', '')"
 )
-"""The statement of a probe. Its change of `synchronous_commit` ends with its own transaction."""
+"""The SQL statement of one latency probe, which writes an empty message to the WAL.
+
+It sets `synchronous_commit` to `local` only for its own transaction.
+"""
 
 
 async def probe(url: SplitResult, probes: int) -> Probed:

@@ -31,7 +31,7 @@ class Receiver(NamedTuple):
 
     pid: int
     name: str
-    """The receiver's `application_name`."""
+    """The `application_name` under which this receiver of the WAL is connected to the primary."""
     role: ReceiverKind
 
     def __str__(self) -> str:
@@ -39,7 +39,10 @@ class Receiver(NamedTuple):
 
 
 class StandbyNames(NamedTuple):
-    """A parsed setting: commits wait for `needed` of `names`, for the first ones if `by_priority`."""
+    """A parsed value of `synchronous_standby_names`.
+
+    A commit waits for `needed` of the standbys in `names`: for the first ones if `by_priority`, and else for any.
+    """
 
     needed: int
     names: tuple[str, ...]
@@ -101,7 +104,7 @@ class Replication:
         return wanted.needed
 
     def warnings(self) -> list[str]:
-        """Ways in which commits behave differently from what the table suggests."""
+        """Warnings about the ways in which this primary's commits differ from the table that `lab advice` prints."""
         found = []
         others = [receiver for receiver in self.receivers if receiver.role is not ReceiverKind.STANDBY]
         if self.level is None:

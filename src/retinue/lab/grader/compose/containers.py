@@ -42,7 +42,7 @@ class Containers:
         return last_lines(await docker("logs", "--tail", "30", *self.names([service]), with_stderr=True))
 
     async def output(self, service: str) -> str:
-        """All that the engine has kept of a container's output, with timestamps; nothing if it is gone."""
+        """All output that Docker has kept of a service's container, with timestamps; empty if the container is gone."""
         with suppress(DockerError):
             return await docker("logs", "--timestamps", *self.names([service]), with_stderr=True)
         return ""
@@ -61,7 +61,10 @@ class Containers:
         return dict(zip(services, json.loads(text), strict=True))
 
     async def wait_until_up(self, services: Sequence[str], one_shots: Collection[str], timeout_s: float) -> None:
-        """Wait until no health check is pending, and the `one_shots` have ended."""
+        """Wait until no health check of these services is pending, and the `one_shots` have ended.
+
+        Those are services that run once and exit.
+        """
         async for _ in Polls(0.5, timeout_s):
             states = {name: each["State"] for name, each in (await self._inspect(services)).items()}
             if not any(
@@ -73,7 +76,10 @@ class Containers:
     async def wait_for_http(
         self, services: Mapping[str, Ports], timeout_s: float, restarts: int = 0
     ) -> dict[str, dict[int, str]]:
-        """The URLs of the services that respond in time, by port. Raises `NodeExited` once the `restarts` are used."""
+        """Wait for these services to serve HTTP, and return the URLs by port of each one that does so in time.
+
+        A service that exits is started again up to `restarts` times. After that this raises `NodeExited`.
+        """
         ends_s = time.monotonic() + timeout_s
         ready: dict[str, dict[int, str]] = {}
         exits = dict.fromkeys(services, 0)
@@ -117,7 +123,10 @@ class Containers:
 
 
 async def _responding(ports: Ports, state: Any) -> dict[int, str]:
-    """Poll a container for a second. Return the URL of each of its nodes, or nothing if one does not respond."""
+    """Poll a container's ports for a second, and return the URL of each node that runs in it, by port.
+
+    The result is empty if one of those nodes does not respond.
+    """
     if (state.get("HostConfig") or {}).get("NetworkMode") == "host":
         urls = {port: f"http://127.0.0.1:{port}" for port in ports.numbers[: ports.nodes]}
     else:

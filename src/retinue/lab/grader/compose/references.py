@@ -45,7 +45,10 @@ def references_of(file: Path) -> References:
 
 
 def _documents(file: Path) -> list[_Node]:
-    """The documents of a file. PyYAML's own composer would refuse an anchor that is defined twice, unlike Compose."""
+    """Parse a YAML file into one tree of nodes for each of its documents.
+
+    PyYAML's own composer is not used: unlike Compose, it would refuse an anchor that is defined twice.
+    """
     opened, anchors = [_Node(yaml.StreamStartEvent())], dict[str | None, _Node]()
     try:
         if not file.is_file() or file.stat().st_size > LIMIT_BYTES:

@@ -83,11 +83,11 @@ class ProjectCopy:
     ) -> None:
         self.name = name
         self.builds: dict[str, Config] = {}
-        """Each distinct build, by the image that it makes."""
+        """The build settings of each distinct image that the services need, by the name of that image."""
         self.folders: dict[Path, str] = {}
         """Folders that are mounted, with the volume that stands in for each."""
         self.files: dict[Path, Path] = {}
-        """Files that are mounted, by the place of their copy."""
+        """The original path of each file that a service mounts, by the path of its copy in the scratch folder."""
         self._project = project
         self._layout = layout
         self._scratch = scratch
@@ -150,7 +150,10 @@ class ProjectCopy:
         return json.dumps({"services": services})
 
     def run_file(self, services: Mapping[str, Config], ports: Mapping[str, Sequence[int]]) -> str:
-        """A compose file with these versions of the services, which publishes each node's ports on loopback."""
+        """The text of the compose file that runs the project copy, with `services` as the settings of its services.
+
+        It publishes the `ports` of each node on loopback.
+        """
         labels, config = {"labels": {LABEL: self.name}}, self._project.config
         published = {
             name: service | {"ports": [{"target": port, "host_ip": "127.0.0.1"} for port in ports.get(name, ())]}

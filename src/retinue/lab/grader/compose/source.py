@@ -50,7 +50,10 @@ def folders_below(folder: Path) -> Iterator[tuple[Path, list[str]]]:
 
 
 def _texts(folders: Collection[Path]) -> list[tuple[bool, str]]:
-    """The source files, the servers first, and whether each is likely a server."""
+    """For each source file in these folders, whether it is likely the code of a server, and its text.
+
+    The likely servers come first.
+    """
     files = [
         (folder, place / name)
         for folder in folders

@@ -37,7 +37,7 @@ _COMMANDS = {Action.PAUSE: "pause", Action.RESUME: "unpause", Action.KILL: "kill
 
 
 class Options(NamedTuple):
-    """The user's options for checking a project."""
+    """The options of `retinue check` that say how to build and run a project's containers."""
 
     leader: str = ""
     quorum_variable: str = ""
@@ -87,7 +87,10 @@ class Stack:
         return sum(len(self._shared_ports(name)) or 1 for name in self._layout.followers)
 
     def _shared_ports(self, service: str) -> list[int]:
-        """The ports of the followers in a service, if it is the only one and evidently has several."""
+        """The ports of the followers that share this service's container.
+
+        The list is empty unless this is the only service of followers, and evidently runs several of them.
+        """
         if self._layout.followers != [service]:
             return []
         published = [port["target"] for port in self._services[service].get("ports") or ()]

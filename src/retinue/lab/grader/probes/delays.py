@@ -21,16 +21,22 @@ MOST_WRITES = 10
 DISTINCT_WRITES = 4
 """How many writes must all differ in timing to show random delays, so that two unnoticed stalls prove nothing."""
 DISTINCT_SHARE = 0.2
-"""The share of the delays' range, beyond the noise, by which the timings of two writes must differ."""
-QUIET_SHARE = 0.17
-"""The longest stall of the leader, as a share of the delays' range, at which a write's timing is still used.
+"""The margin by which the arrival times of two writes must differ to count as evidence of random delays.
 
-A leader that stalls longer sends in bunches, and responds late.
+It is a share of the range of the delays, and comes on top of the machine's timing noise.
+"""
+QUIET_SHARE = 0.17
+"""The longest stall of the leader during a write at which the write's arrival times still count as evidence.
+
+It is a share of the range of the delays. A leader that stalls longer sends in bunches, and responds late.
 """
 TIGHT_WRITES = 5
-"""How many writes must show the same timing pattern. With five followers, chance gives that once in a million runs."""
+"""How many writes must show the same pattern of arrival times to prove that the delays are not random.
+
+With five followers, chance gives that once in a million runs.
+"""
 TIGHT_SHARE = 0.35
-"""Arrivals within this share of the range of delays count as simultaneous."""
+"""The share of the range of the delays within which arrivals at followers count as simultaneous."""
 MARGIN_MS = 60.0
 SHORTEST_DELAY_MS = 65.0
 SHORTEST_RANGE_MS = 300.0
@@ -54,7 +60,10 @@ class SingleWrites:
         self._range_ms = self._max_ms - min_ms
 
     async def run(self, count: int = MOST_WRITES) -> None:
-        """Write until there are `count` writes, or enough to judge the delays and the response."""
+        """Send and track writes, one at a time, until there are `count` of them.
+
+        Stop sooner if they suffice to judge the delays, and what a response waits for.
+        """
         target = self._subject.target
         self.idle_ms = max(self.idle_ms, await idle_noise_ms(self._subject))
         ends_ms = target.now_ms() + max(LIMIT_MS, 1.5 * MOST_WRITES * self._max_ms)
@@ -87,7 +96,10 @@ class SingleWrites:
 
     @property
     def slowest_ms(self) -> float:
-        """The longest time until a write's response or copy. The slowest write is left out if there are several."""
+        """The longest time from the start of a write to its response, or to its arrival at a follower.
+
+        The slowest write is left out if there are several.
+        """
         ends = [[write.acknowledged_ms, *(copy.present_ms for copy in write.copies)] for write in self.writes]
         times = sorted(
             max((ms - write.begun_ms for ms in each if ms < math.inf), default=0.0)
@@ -97,25 +109,29 @@ class SingleWrites:
 
     @property
     def noise_ms(self) -> float:
-        """The median noise of the writes."""
+        """The median `Tracked.noise_ms` of the writes: how long a busy machine has usually held a send back."""
         return median(write.noise_ms for write in self.writes)
 
     @property
     def is_noisy(self) -> bool:
-        """Whether the noise is large beside the delays."""
+        """Whether the machine's timing noise (`noise_ms`) is large compared with the range of the simulated delays."""
         return self.noise_ms > TIGHT_SHARE * (self._range_ms or SHORTEST_RANGE_MS)
 
     @property
     def is_clearly_delayed(self) -> bool:
-        """Whether at least two writes took longer than noise explains. Also true if the followers cannot be read."""
+        """Whether at least two writes took longer to reach a follower than the machine's timing noise explains.
+
+        Also true if the followers cannot be read.
+        """
         clear = sum(write.delayed_ms - 2 * write.noise_ms > CLEAR_DELAY_MS for write in self.writes)
         return clear >= 2 or not self.writes[0].copies
 
     @property
     def can_overtake(self) -> bool:
-        """Whether the time to a follower varies, so that a send can overtake an earlier one.
+        """Whether the time that writes take to reach a follower varies, so that a send can overtake an earlier one.
 
-        Two writes must have been slower than another: the first write of a process is slow without any delay.
+        At least two writes must have been clearly slower than the fastest one at a follower. One is not enough, because
+        the first write of a process is slow without any delay.
         """
         slower: set[int] = set()
         for copies in _by_follower(self.writes):
@@ -132,7 +148,7 @@ class SingleWrites:
 
     @property
     def has_delays(self) -> bool:
-        """Whether every write had a delayed copy."""
+        """Whether every write was delayed on its way to at least one follower."""
         return self._delayed(all)
 
     def _delayed(self, quantifier: Callable[[Iterable[bool]], bool]) -> bool:
@@ -145,12 +161,12 @@ class SingleWrites:
 
     @property
     def losses(self) -> int:
-        """The number of acknowledged writes with a copy that did not arrive."""
+        """The number of acknowledged writes that were not seen to arrive at every follower."""
         return sum(write.acknowledged_ms < math.inf and not write.is_complete for write in self.writes)
 
     @property
     def _quiet(self) -> list[Tracked]:
-        """The writes during which the leader hardly stalled, so that their timing shows the simulated delays."""
+        """The writes during which the leader hardly stalled, so that their arrival times show the simulated delays."""
         return [write for write in self.writes if write.stall_ms <= QUIET_SHARE * self._range_ms]
 
     @property
@@ -160,11 +176,14 @@ class SingleWrites:
 
     @property
     def has_remaining_sends(self) -> bool:
-        """Whether sends still wait when their write is acknowledged, so that the leader could drop them."""
+        """Whether the leader acknowledges writes that it has yet to send to some followers.
+
+        It could then drop those remaining sends.
+        """
         return self._lacked_after_response(MARGIN_MS)
 
     def _lacked_after_response(self, margin_ms: float) -> bool:
-        """Whether two writes were still missing at a follower `margin_ms` after their acknowledgement.
+        """Whether at least two writes were still missing at a follower `margin_ms` after their acknowledgement.
 
         One write is not enough, because its send may have failed. The result is false at the full quorum, where a
         missing write shows only a follower that confirms a write before its reads return it.
@@ -183,9 +202,9 @@ class SingleWrites:
     # --- randomness ---
 
     def _is_random(self, control_ms: float = 0.0) -> bool:
-        """Whether several writes all differ in the times between their copies.
+        """Whether the delays are random: several writes all differ in the gaps between their arrivals at the followers.
 
-        `control_ms` is a lower bound of the noise.
+        `control_ms` is a lower bound of the machine's timing noise.
         """
         blocks_reads = self._subject.has(defects.REQUESTS_QUEUE)  # Reads at such a leader do not measure the noise.
         gaps = [
@@ -237,14 +256,17 @@ class SingleWrites:
 
     @property
     def _late(self) -> list[Tracked]:
-        """The acknowledged writes whose last copy came well after those of the quorum."""
+        """The acknowledged writes that reached the last follower well after they had reached a quorum of followers."""
         quorum = self._quorum
         if quorum is None or quorum >= len(self.writes[0].copies):
             return []
         return [write for write in self._quiet if _waited_ms(write, quorum) > 2 * MARGIN_MS]
 
     def judge_waiting(self) -> None:
-        """Judge whether responses wait for the last follower, although the quorum had the write well before."""
+        """Record a verdict on whether the leader's response waits for the last follower, and not just for the quorum.
+
+        The evidence is writes that a quorum of followers had well before the response.
+        """
         subject, quorum, late = self._subject, self._quorum, self._late
         if self.responds_early:
             evidence = "writes were acknowledged while a follower still lacked them"
@@ -265,7 +287,10 @@ class SingleWrites:
         return subject.found(defects.WAITS_FOR_ALL, evidence, picture, recipes.WAITS_FOR_ALL)
 
     def judge_sequence(self) -> None:
-        """Judge whether the leader sends one by one: copies arrive in one order, later than one delay explains."""
+        """Record a verdict on whether the leader sends a write to one follower after another.
+
+        If so, writes reach the followers always in the same order, and later than a single delay explains.
+        """
         subject, longest_ms = self._subject, self._max_ms
         before = {
             (one.node, other.node)
@@ -295,7 +320,7 @@ class SingleWrites:
 
 
 def _by_follower(writes: Sequence[Tracked]) -> list[list[Copy]]:
-    """The copies of each follower, with times from the beginning of their write."""
+    """For each follower, the arrivals of these writes there, timed from the start of each write."""
     rows = [
         [Copy(c.node, c.absent_ms - write.begun_ms, c.present_ms - write.begun_ms) for c in write.copies]
         for write in writes
@@ -304,7 +329,7 @@ def _by_follower(writes: Sequence[Tracked]) -> list[list[Copy]]:
 
 
 def _gaps(write: Tracked, noise_ms: float) -> dict[tuple[str, str], float]:
-    """For each ordered pair of followers, a lower bound of the first one's delay minus the second one's."""
+    """For each ordered pair of followers, a lower bound of how much later a write reached the first than the second."""
     last_ms = write.begun_ms + write.delayed_ms  # A send that was cancelled had slept until then.
     return {
         (one.node, other.node): min(one.absent_ms, last_ms) - other.present_ms - noise_ms
@@ -319,7 +344,10 @@ def _most_spread(copies: Sequence[Copy], outliers: int = 0) -> float:
 
 
 def _waited_ms(write: Tracked, quorum: int) -> float:
-    """A lower bound of the time from the last copy of the quorum to the last of all, if the write was acknowledged."""
+    """A lower bound of the time between a write's arrival at `quorum` followers and its arrival at all of them.
+
+    It is 0 if the write was not acknowledged.
+    """
     if write.acknowledged_ms == math.inf:
         return 0.0
     return max(copy.absent_ms for copy in write.copies) - sorted(c.present_ms for c in write.copies)[quorum - 1]

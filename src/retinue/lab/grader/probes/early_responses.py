@@ -1,4 +1,4 @@
-"""The probe for responses that come before the quorum, on nodes that cannot be stopped."""
+"""The probe for a leader that acknowledges writes before their quorum has them, when its nodes cannot be stopped."""
 
 import asyncio
 from collections.abc import Sequence
@@ -21,7 +21,7 @@ from retinue.lab.loads import closed_loop
 DEFECTS = (defects.LEADER_COUNTED, defects.SUCCESS_WITHOUT_QUORUM)
 CONCURRENCY = 3
 FIRST_WRITES = 12
-"""The probe ends after this many writes if all of them had their quorum."""
+"""How many writes the probe makes if each of them is on a quorum of followers right after its response."""
 LIMIT_MS = 25_000.0
 SHOWN_WRITES = 12
 
@@ -52,7 +52,7 @@ async def _write(subject: Subject, quorum: int, slowest_ms: float) -> Acknowledg
         return None
 
     async def read_holders() -> list[str]:
-        """The followers that have the write. A follower that cannot be read counts as having it."""
+        """The followers that have the value of `put`. A follower that cannot be read counts as having it."""
         held = await asyncio.gather(*(subject.holds(node, put.key, put.value) for node in subject.followers))
         return [node for node, has in zip(subject.followers, held, strict=True) if has is not False]
 

@@ -1,7 +1,8 @@
-"""Verdicts on the writes that failed, in any probe.
+"""Verdicts on the writes that have failed during any of the probes.
 
-A write that fails with all nodes up rules out `ok`. It accuses only if a timeout on a busy machine cannot explain it:
-if failures come much sooner than successes, or hit the writes of one key and spare other keys under the same load.
+A write that fails with all nodes up rules out the verdict `ok`. It is reported as a defect only if a timeout on a busy
+machine cannot explain it: if failures come much sooner than successes, or hit the writes of one key and spare other
+keys under the same load.
 """
 
 import asyncio
@@ -15,7 +16,10 @@ from retinue.lab.grader.probes.subject import WRITE_TIMEOUT_MS, Put, Subject
 from retinue.lab.grader.probes.waiting import MARGIN_MS
 
 RACERS = 5
-"""Each round has this many writes of one key and as many of other keys: ten at a time, as in the exercise."""
+"""The number of concurrent writes to one key in each round of `probe_failed_writes`.
+
+As many go to other keys, which makes ten at a time, as in the exercise.
+"""
 ROUNDS, FEWEST_ROUNDS = 20, 3
 LIMIT_MS = 25_000.0
 CHANCE = 1e-5
@@ -36,7 +40,7 @@ def _tally(subject: Subject) -> str:
 
 
 def statuses(puts: Sequence[Put]) -> Grid:
-    """A grid with the HTTP status of each of the last failed writes."""
+    """A grid for the report, with the HTTP status of each of the last `SHOWN_WRITES` of these failed writes."""
     row: list[tuple[str, Tone]] = [(str(put.written.status or "none"), "bad") for put in puts[-SHOWN_WRITES:]]
     return Grid("The status of each failed write.", [f"write {n}" for n in range(1, len(row) + 1)], {"leader": row})
 
@@ -72,14 +76,17 @@ async def probe_failed_writes(subject: Subject, longest_ms: float, *, has_raced:
 
 
 def _fails_early(puts: Sequence[Put], longest_ms: float) -> bool:
-    """Whether one of these concurrent writes failed in half the time that a success usually took."""
+    """Whether one of these concurrent writes failed in less than half the usual latency of the successful ones."""
     successes_ms = [put.written.latency_ms for put in puts if put.is_acknowledged]
     usual_ms = min(median(successes_ms or [0]), longest_ms)
     return any(put.reports_failure and put.written.latency_ms < usual_ms / 2 for put in puts)
 
 
 def _chance(hit: int, others: int) -> float:
-    """The probability that chance gives one of two equal groups at least `hit` of all these failures."""
+    """The probability that, by chance alone, at least `hit` of `hit + others` failures fall into one given group.
+
+    The writes form two groups of equal size.
+    """
     count = hit + others
     return sum(math.comb(count, fewer) for fewer in range(others + 1)) / (1 << count)
 

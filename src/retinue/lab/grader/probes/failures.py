@@ -15,7 +15,7 @@ from retinue.lab.histories.diagnosis import counted
 
 TRIES = 5
 NOISY_MS = 100.0
-"""Above this much noise, three writes instead of two must be seen to wait for paused followers."""
+"""The machine's timing noise above which three writes, instead of two, must be seen to wait for paused followers."""
 DEGRADED_ROUNDS = 3
 DEGRADED_TIMEOUT_MS = 8000.0
 
@@ -32,7 +32,7 @@ class FailureProbes:
         self.holds_lock = False
         """Whether a write that waited for its quorum was seen to keep another write from being sent."""
         self.had_copies = True
-        """Whether every write that waited for paused followers had reached the running followers."""
+        """Whether every write that waited for paused followers was seen to arrive at all the running followers."""
         self._subject = subject
         self._nodes = nodes
         self._pace = pace
@@ -65,10 +65,11 @@ class FailureProbes:
             return await self._watch(paused, pace)
 
     async def _waits_for(self, paused: Sequence[str]) -> bool:
-        """Whether writes wait for these followers. Raises `ClusterError` if there is no evidence either way.
+        """Pause these followers, and find out whether writes wait for them.
 
-        One prompt write shows that they do not. A wait counts only if a write with all followers then takes less.
-        A failure is no wait if writes have failed with all nodes up too.
+        One write that is acknowledged promptly shows that they do not. A slow write counts as waiting only if a control
+        write with all followers then takes less. A failed write does not count if writes have failed with all nodes up
+        too. Raises `ClusterError` if there is no evidence either way.
         """
         waits: list[Watched] = []
         fails_anyway = not all(put.is_acknowledged for put in self._subject.healthy_writes)
@@ -146,7 +147,8 @@ class FailureProbes:
     async def probe_dead_followers(self, quorum: int, *, is_repetition: bool = False) -> bool:
         """Kill the followers that the quorum can spare. Return whether a write then fails.
 
-        The defect is reported only with `is_repetition`, and only if the same writes all succeed before the kill.
+        Such failures are reported as the defect `DEAD_FOLLOWER` only with `is_repetition`, and only if the same writes
+        all succeed before the kill.
         """
         subject = self._subject
         dead = subject.followers[: len(subject.followers) - quorum]
@@ -176,7 +178,7 @@ class FailureProbes:
         return self._has_failed_with_dead
 
     async def probe_too_few_alive(self, quorum: int) -> None:
-        """Make two writes while too many followers are dead: one less than the quorum is alive."""
+        """Kill followers until `quorum - 1` are alive, and make two writes, which `probe_alone` judges later."""
         dead = self._subject.followers[: len(self._subject.followers) - quorum + 1]
         await self._disturb(Action.KILL, dead)
         pace = self._pace._replace(slowest_ms=max(self._pace.slowest_ms, self._degraded_ms) + MARGIN_MS)
@@ -186,7 +188,7 @@ class FailureProbes:
     async def probe_alone(self, timeout_ms: float) -> None:
         """Kill all followers, and judge the response to a write.
 
-        Also judge the earlier writes with too few followers.
+        Also judge the writes that earlier probes have made while fewer followers ran than the quorum needs.
         """
         subject, followers = self._subject, self._subject.followers
         await self._disturb(Action.KILL, followers)
@@ -229,7 +231,10 @@ class FailureProbes:
         return None
 
     def _conclude_without_copies(self, situation: str, defect: defects.Defect) -> None:
-        """Record `undecided`: a write that did not succeed proves nothing unless the running followers had it."""
+        """Record `undecided` for `defect`, because the write of its probe was not seen on all running followers.
+
+        That a write did not succeed proves nothing unless those followers had it. `situation` begins the evidence.
+        """
         why, advice = "no write reached all running followers", _BY_HAND
         if self._subject.target.api.follower_reader is None:
             why, advice = "no write succeeded, but the followers cannot be read", NAME_THE_READ
@@ -256,7 +261,10 @@ class FailureProbes:
     # --- another quorum ---
 
     async def probe_quorum_changed(self, earlier: int, slowest_ms: float) -> None:
-        """Judge whether a higher quorum is in force, by leaving only as many followers running as `earlier` needed."""
+        """Judge whether the leader obeys a write quorum that was raised from `earlier`.
+
+        Only as many followers keep running as `earlier` needed, so a write must not succeed.
+        """
         subject, defect = self._subject, defects.QUORUM_IGNORED
         needed = earlier - subject.has(defects.LEADER_COUNTED)
         paused = subject.followers[needed:]

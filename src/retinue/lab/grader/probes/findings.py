@@ -61,7 +61,7 @@ class ProbeResult(msgspec.Struct):
     reproduce: list[str] = []
     """Shell lines that show the defect."""
     advice: str = ""
-    """What to do about an undecided probe."""
+    """What the user can do to get a verdict, if the probe is undecided."""
     preparation: str = ""
     """What to know before running the lines of `reproduce`."""
     hidden_by: str = ""

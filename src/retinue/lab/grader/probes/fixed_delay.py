@@ -1,4 +1,7 @@
-"""The probes under one fixed delay, which is made shorter for a leader that gives up, and longer for a busy machine."""
+"""The probes that give every send of the leader the same long delay.
+
+The delay is made shorter for a leader whose sends time out, and longer for a busy machine.
+"""
 
 import asyncio
 
@@ -17,7 +20,7 @@ SINGLE_WRITES = 4
 BURSTS = 5
 REFUSED_MS = 400.0
 IN_FORCE_SHARE = 0.8
-"""A copy that is still absent after this share of the delay shows that the delay is in force."""
+"""The share of the fixed delay for which a write must stay absent at a follower to show that the delay is in force."""
 
 DEFECTS = (defects.ONE_BY_ONE, *queues.QUEUE_DEFECTS, defects.DELAY_IN_FOLLOWER)
 USE_THE_VARIABLES = "let the leader read its delays from MIN_DELAY and MAX_DELAY, and set both in the compose file"
@@ -30,14 +33,14 @@ class FixedDelayProbes:
         self.is_in_force = True
         """False once the variables of the delay are seen to have no effect."""
         self.control_ms = 0.0
-        """How far apart the copies of a write arrive when all its delays are equal."""
+        """The measured time from a write's first to its last arrival at a follower, when all its delays are equal."""
         self._subject = subject
         self._starter = starter
         self._full = first._replace(quorum=first.quorum and len(subject.followers))
         self._delay_ms = queues.DELAY_MS
 
     async def run(self, failures: FailureProbes, quorum: int, *, is_leader_slow: bool) -> None:
-        """Run the probes. `quorum` is that of the first start."""
+        """Run the probes under a fixed delay. `quorum` is the write quorum of the solution's first start."""
         subject = self._subject
         for delay_ms in (queues.DELAY_MS, SHORT_DELAY_MS):
             if tracker := await self._start(delay_ms):
@@ -56,9 +59,9 @@ class FixedDelayProbes:
         return None
 
     async def _start(self, delay_ms: float, *, delays_followers: bool = False) -> Tracker | None:
-        """Start the nodes with this delay, and warm them up.
+        """Start the nodes with this fixed delay, and warm them up with one or two writes.
 
-        Return the tracker of the first write with a copy, if any.
+        Return the tracker of the first write that reaches a follower; `None` if none does.
         """
         long = self._full.with_delays(delay_ms - queues.DELAY_RANGE_MS, delay_ms)
         self._delay_ms = long.max_ms
@@ -76,7 +79,7 @@ class FixedDelayProbes:
     async def _probe_single_writes(self, cold: Tracker) -> Tracked | None:
         """Judge whether the leader or the followers apply the delay, and whether the sends of one write are concurrent.
 
-        Returns a write that was delayed, if there was one.
+        `cold` has tracked the warm-up write after the start. Returns a write that was delayed, if there was one.
         """
         subject, delay_ms = self._subject, self._delay_ms
         for _ in range(SINGLE_WRITES):
@@ -108,9 +111,9 @@ class FixedDelayProbes:
         return write
 
     async def _delay_followers(self, undelayed: Tracked) -> tuple[Tracker, Tracker] | None:
-        """Give the delay to the followers too, because the leader's variables had no effect.
+        """Restart with the delay set on the followers too, because setting it on the leader did not delay `undelayed`.
 
-        Returns the trackers of two writes if both are delayed now, and otherwise `None`.
+        Returns the trackers of two new writes if both are delayed, and otherwise `None`.
         """
         subject, delay_ms = self._subject, self._delay_ms
         if cold := await self._start(delay_ms, delays_followers=True):
@@ -124,9 +127,10 @@ class FixedDelayProbes:
         return None
 
     async def _probe_bursts(self, holds_lock: bool, longer_ms: tuple[float, ...]) -> None:
-        """Send bursts of concurrent writes until it is decided whether sends queue.
+        """Send bursts of concurrent writes until it is decided whether the leader's sends wait for each other.
 
-        A burst that arrived in waves is repeated to confirm them. Otherwise the next delay of `longer_ms` is tried.
+        If a burst reaches the followers in separate waves, it is repeated to confirm them. Otherwise the next burst
+        runs under the next delay of `longer_ms`.
         """
         subject, bursts = self._subject, queues.Bursts(self._subject, holds_lock=holds_lock)
         delays_ms = iter(longer_ms if self._delay_ms >= queues.DELAY_MS else (self._delay_ms,))

@@ -1,4 +1,7 @@
-"""Defects that hide others. Beside such a defect, the probe for a hidden one has the same result for every solution."""
+"""Defects that hide other defects from their probes.
+
+In a solution with such a defect, the probe for a hidden defect has the same result whether or not that one is present.
+"""
 
 from retinue.lab.grader.probes import defects
 from retinue.lab.grader.probes.failures import WAITING_DEFECTS
@@ -38,7 +41,7 @@ HIDDEN_BY = {
 
 
 def skip_hidden(subject: Subject) -> None:
-    """Mark as skipped the probes that found nothing, if another defect that was found would have hidden theirs."""
+    """Mark a probe that found nothing as skipped, if another defect of the solution hides the one it looks for."""
     for found, hidden in HIDDEN_BY.items():
         if subject.has(found):
             subject.hide(hidden, found)

@@ -52,11 +52,17 @@ ALONE_TIMEOUT_S = 6.5
 LONG_TIMEOUT_S = 32.0
 """The timeout of a second write without followers, if the first got no response."""
 SLOW_LEADER_MS = 400.0
-"""A leader that each write blocks for this long is too slow: no practical delay separates the waves of its bursts."""
+"""The time for which each write may block the leader before the leader counts as slow.
+
+With a slow leader, no practical delay is long enough to separate the waves in which a burst of writes arrives.
+"""
 RERUNS = 2
 NOISE_TIMES = 5
 LARGEST_SCALE = 5.0
-"""A rerun's range of delays is `NOISE_TIMES` the noise, but at most `LARGEST_SCALE` times the first range."""
+"""The largest factor by which a rerun of undecided probes widens the range of the delays of the first start.
+
+Within that limit, the range of a rerun is `NOISE_TIMES` the machine's timing noise.
+"""
 SHORT_DELAYS_MS = (20.0, 250.0)
 """The range of delays for a repeated probe that must not run into a short timeout of the server."""
 
@@ -110,7 +116,10 @@ def _is_open(subject: Subject, *probed: defects.Defect) -> bool:
 
 
 def _is_worth_comparing(subject: Subject, *, can_lose: bool, can_overtake: bool) -> bool:
-    """Whether a probe of the replicas is undecided, and a rerun could expose its defect."""
+    """Whether to compare the replicas again: a probe of them is undecided, and a rerun could expose its defect.
+
+    `can_lose` and `can_overtake` say whether the leader's sends could be lost, and could overtake each other.
+    """
     return (
         _is_open(subject, defects.DELETE_NOT_SENT)
         or (can_lose and _is_open(subject, defects.LOST_SENDS))
@@ -187,7 +196,10 @@ class ProjectCheck:
         self._quorum = quorum
         self._first = StartSettings()
         self._control_ms: float | None = None
-        """The spread of copies under one fixed delay; `None` unless the variables of the delay are in force."""
+        """The time between a write's first and last arrival at the followers, measured when all its delays were equal.
+
+        `None` unless the solution's variables for the delay were seen to take effect.
+        """
 
     async def run(self, limit_s: float = LIMIT_S) -> list[ProbeResult]:
         """Run the probes, for at most `limit_s` without the time that starts take.
@@ -247,7 +259,7 @@ class ProjectCheck:
 
     @contextmanager
     def _undecided_on_error(self, *probed: defects.Defect) -> Iterator[None]:
-        """If the block fails on an error of the cluster, mark the `probed` defects without a verdict as undecided."""
+        """Catch a cluster error in the block, and mark the `probed` defects that have no verdict as undecided."""
         try:
             yield
         except (ClusterError, Unhealthy) as error:
@@ -345,7 +357,7 @@ class ProjectCheck:
         return None
 
     async def _probe_quorum_again(self, failures: FailureProbes) -> None:
-        """Probe under short delays whether the quorum's variable has an effect, if that is still undecided."""
+        """If it is undecided whether the solution obeys its quorum setting, probe that again under short delays."""
         subject, defect = self._subject, defects.QUORUM_IGNORED
         if subject.verdict(defect) in (None, ProbeOutcome.UNDECIDED) and subject.quorum is not None:
             await self.starter.start(self._first._replace(quorum=len(subject.followers)).with_delays(*SHORT_DELAYS_MS))
@@ -356,10 +368,11 @@ class ProjectCheck:
     # --- reruns ---
 
     async def _rerun_undecided(self, writes: SingleWrites) -> None:
-        """Rerun the undecided probes that need random delays, with delays that stand out from the noise.
+        """Rerun the undecided probes that need random delays, with delays that stand out from the timing noise.
 
-        At quorum 1 a leader that takes the writes of a key in turn reorders the most sends, and one that counts itself
-        may send nothing. One that loses the sends beyond its quorum loses none at the full quorum.
+        A rerun uses quorum 1. There, a leader that takes the writes of a key in turn reorders the most sends, and a
+        leader that counts itself towards the quorum may send nothing. If the leader is known to lose the sends beyond
+        its quorum, the rerun uses the full quorum instead, at which it loses none.
         """
         subject, first, scale = self._subject, self._first, 0.0
         for number in range(RERUNS):
@@ -387,7 +400,10 @@ class ProjectCheck:
                     doubt_losses_under_load(subject, probe, writes.losses, _longest_ms(subject, writes))
 
     def _explain_away(self) -> None:
-        """Withdraw findings that are only the effect of another, or rest on a setting that may not be in force."""
+        """Withdraw findings that cannot stand on their own.
+
+        Such a finding is only the effect of another defect, or rests on a setting that may not be in force.
+        """
         subject, variables = self._subject, self._nodes.variables
         if subject.verdict(defects.ONE_BY_ONE) in (ProbeOutcome.FOUND, ProbeOutcome.SKIPPED):
             subject.withdraw(

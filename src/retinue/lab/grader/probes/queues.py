@@ -26,15 +26,18 @@ WRITES = 24
 STAGGER_S = 0.02
 """The pause between the writes of a burst, so that they do not overflow a small listen backlog."""
 SECOND_WAVE = 1.65
-"""A copy that is still absent after this many times the delay has waited for another send."""
+"""The multiple of the fixed delay after which a write that a follower still lacks has waited for another send."""
 SILENCE_SHARE = 0.2
-"""The shortest silence between two waves of copies, as a share of the delay."""
+"""The shortest time without any arrival at a follower that separates two waves, as a share of the fixed delay."""
 OVERTIME_MS = 2500.0
 ARRIVAL_GRACE_MS = 1000.0
-"""The extra wait for overdue copies: a leader that was blocked may have sent them just before."""
+"""The extra time to wait for a write that is overdue at a follower.
+
+A leader that was blocked may have sent it just before.
+"""
 EXERCISE_CONCURRENCY = 10
 FEWEST_LATE = 8
-"""How many copies of a burst must be late to show a queue.
+"""How many arrivals of a burst's writes at followers must be late to show that the leader's sends queue.
 
 With five followers, a pool of more than 112 workers goes unnoticed.
 """
@@ -44,7 +47,10 @@ READ_THE_CODE = f"look in the leader for a thread pool, semaphore or lock around
 
 
 class Waves(NamedTuple):
-    """The copies that arrived before a silence, and those that are known to have arrived after it."""
+    """The arrivals of a burst's writes at the followers, split at a silence: a time in which nothing arrived.
+
+    `first` came before the silence, and `rest` are known to have come after it.
+    """
 
     first: list[Copy]
     rest: list[Copy]
@@ -52,14 +58,15 @@ class Waves(NamedTuple):
 
 
 def _second_wave_ms(tracker: Tracker, delay_ms: float) -> float:
-    """The earliest that a send can arrive which has waited for another."""
+    """The earliest time at which a send can reach its follower if it has first waited for the delay of another send."""
     return tracker.writes[0].begun_ms + 2 * (delay_ms - DELAY_RANGE_MS)
 
 
 def _arrivals(tracker: Tracker, delay_ms: float) -> list[tuple[float, Copy]]:
-    """The copies that arrived, in order, each with an upper bound of its time.
+    """The arrivals of the tracked writes at the followers, in order, each with an upper bound of its time.
 
-    At the full quorum, a response that has waited shows the copies sooner than the polls of a busy machine do.
+    At the full quorum, a response that has waited for the followers proves that they have the write. On a busy machine,
+    it does so sooner than the polls.
     """
     waits = not any(map(tracker.subject.has, (defects.SUCCESS_WITHOUT_QUORUM, defects.QUORUM_IGNORED)))
 
@@ -175,23 +182,26 @@ async def _keys_at_leader(subject: Subject, writes: Sequence[Tracked], until_ms:
 
 
 class Bursts:
-    """Judges whether the sends of concurrent writes wait for each other, from one burst or several.
+    """Judges whether the sends of concurrent writes wait for each other, from one burst of writes or several.
 
-    `holds_lock` says that a waiting write is known to hold up others. Otherwise the keys on the leader show how many
-    writes it has begun.
+    `holds_lock` says that a write which waits for its quorum is known to hold up other writes. Otherwise the keys that
+    can be read at the leader show how many writes it has begun.
     """
 
     def __init__(self, subject: Subject, *, holds_lock: bool) -> None:
         self.is_drained = True
         """Whether all responses and copies of the latest burst have arrived."""
         self.had_waves = False
-        """Whether the latest burst arrived in waves. If that decided nothing, another burst may confirm them."""
+        """Whether the latest burst of writes reached the followers in separate waves.
+
+        If that gave no verdict, another burst may confirm the waves.
+        """
         self._subject = subject
         self._holds_lock = holds_lock
         self._sizes: list[int] = []
 
     async def probe(self, delay_ms: float) -> None:
-        """Send one burst of writes under this fixed delay, and judge it."""
+        """Send one burst of concurrent writes under this fixed delay, and judge whether their sends queued."""
         subject = self._subject
         async with tracking(subject) as tracker:
             reads = await burst(tracker)

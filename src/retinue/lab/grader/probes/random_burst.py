@@ -1,6 +1,8 @@
-"""The probe for queues under random delays, where only a long queue shows: copies come far later than any delay.
+"""The probe for queues in a leader whose delays are random.
 
-Sends may have queued, or requests, or the machine was busy. So each of the two defects needs evidence of its own.
+Under such delays only a long queue shows: writes reach the followers far later than any delay explains. The leader's
+sends may have queued, or the requests to it, or the machine was busy. So each of the two defects, queued sends and
+queued requests, needs evidence of its own.
 """
 
 import asyncio
@@ -18,7 +20,10 @@ MOST_PAIRS = 16
 
 
 async def probe_random_burst(subject: Subject, singles: SingleWrites, longest_ms: float) -> None:
-    """Send concurrent writes after these single ones, to a leader whose largest delay is `longest_ms`."""
+    """Send a burst of concurrent writes, and judge whether sends or requests queue in the leader.
+
+    `singles` are the writes that were sent one at a time before. `longest_ms` is the leader's largest delay.
+    """
     late_ms, now_ms = 1.5 * longest_ms + 1000, subject.target.now_ms
     async with tracking(subject) as tracker:
         reads = await burst(tracker)
@@ -54,7 +59,7 @@ async def probe_random_burst(subject: Subject, singles: SingleWrites, longest_ms
 
 
 def _first_sign_ms(write: Tracked) -> float:
-    """When a copy or the response first showed that the leader had taken the write."""
+    """When a write's response, or its arrival at a follower, first showed that the leader had taken the write."""
     return min(write.acknowledged_ms, *(copy.present_ms for copy in write.copies))
 
 
@@ -78,7 +83,10 @@ async def _writes_overlap(subject: Subject, longest_ms: float) -> bool:
 
 
 def _sends_waited(writes: Sequence[Tracked], taken_ms: Sequence[float], longest_ms: float) -> bool:
-    """Whether copies took longer than any delay, even from when the leader had taken their write."""
+    """Whether sends queued: many took longer than any delay, even counted from when the leader had taken their write.
+
+    `taken_ms` has that time for each of the `writes`.
+    """
     waits_ms = [
         copy.absent_ms - ms
         for write, ms in zip(writes, taken_ms, strict=True)
@@ -89,7 +97,7 @@ def _sends_waited(writes: Sequence[Tracked], taken_ms: Sequence[float], longest_
 
 
 def _block_reads(singles: SingleWrites, longest_ms: float) -> bool:
-    """Whether every long write blocked reads at the leader throughout, even while it only waited for followers.
+    """Whether the leader served no reads for the whole of each slow write, even while it only waited for followers.
 
     A leader that is merely short of CPU time serves reads between its sends, or takes longer than its delays.
     """

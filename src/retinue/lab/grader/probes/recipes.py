@@ -91,7 +91,10 @@ def early_response(quorum: int) -> Recipe:
 
 
 def write_between(stop: str, resume: str, sign: str) -> Recipe:
-    """The recipe with a write between the command `stop`, which pauses or kills followers, and the command `resume`."""
+    """The recipe that runs the shell command `stop`, makes a write, and then runs `resume`.
+
+    `stop` pauses or kills followers. `sign` is the output that shows the defect.
+    """
     return Recipe([stop, _WRITE, "read_leader", resume, "sleep 5"], sign)
 
 

@@ -17,7 +17,7 @@ Differences = Mapping[str, Sequence[Difference]]
 
 KEYS = 12
 UNTHROTTLED_KEYS = 5
-"""The number of keys of each kind for a leader that does not wait for its followers.
+"""How many keys of each `KeyKind` the replication probe writes if the leader does not wait for its followers.
 
 Such a leader takes any load at once, and its sends may queue for long.
 """
@@ -26,14 +26,26 @@ QUIET_MS = 5000.0
 """Replicas that still differ this long after the largest delay and the last change differ for good."""
 SETTLE_LIMIT_MS = 45_000.0
 STALL_LIMIT_MS = 1500.0
-"""The load is chosen so that it keeps the leader from serving requests for at most this long."""
+"""The longest time for which the replication probe's writes may keep the leader from serving requests.
+
+The number of writes in flight is chosen to fit.
+"""
 SHOWN_KEYS = 12
 THOROUGH_CONCURRENCY, THOROUGH_RACERS = 4, 2
-"""The load of a rerun. It is too light to cause timeouts, and covers all keys however long that takes."""
+"""The writes in flight, and the concurrent writes per key, when the replication probe is run again.
+
+That load is too light to cause timeouts, and the rerun covers all keys however long that takes.
+"""
 PLAIN_KEYS, PLAIN_SHARE = 4, 0.25
-"""Differences count at once only on this many keys and this share of the copies. Fewer must show in two runs."""
+"""How many differences between replicas prove a defect in a single run of the replication probe.
+
+They must be on `PLAIN_KEYS` keys, and on `PLAIN_SHARE` of all pairs of key and follower. Fewer must show in two runs.
+"""
 IN_TURN_SHARE = 0.8
-"""Concurrent writes of a key count as serialized if together they took this share of their number times the first."""
+"""The threshold at which the leader counts as taking the concurrent writes of a key one after another.
+
+That is so if n such writes together took more than this share of n times the latency of the first.
+"""
 
 ORDER_DEFECTS = (defects.OLD_VALUE_WINS, defects.DELETE_COMES_BACK)
 REPLICA_DEFECTS = (defects.LOST_SENDS, defects.DELETE_NOT_SENT, *ORDER_DEFECTS)
@@ -49,7 +61,10 @@ _NO_REMAINING_SENDS = (
 async def probe_replicas(
     subject: Subject, writes: SingleWrites, longest_ms: float, *, is_thorough: bool = False
 ) -> ReplicationProbe:
-    """Run the replication probe after these single writes, and judge it. A send takes at most `longest_ms`."""
+    """Run the workload of a `ReplicationProbe`, and judge what the replicas hold afterwards.
+
+    `writes` are those that were sent one at a time before. A send to a follower takes at most `longest_ms`.
+    """
     concurrency = min(int(STALL_LIMIT_MS / max(writes.stall_ms, 1)), CONCURRENCY)
     keys = UNTHROTTLED_KEYS if writes.responds_first and not is_thorough else KEYS
     observed = Observed(subject.target, subject.leader, WRITE_TIMEOUT_MS + longest_ms)
@@ -120,7 +135,10 @@ def _advice_on_differences(subject: Subject) -> str:
 
 
 def _is_confirmed(subject: Subject, defect: defects.Defect, differences: Differences, keys: int) -> bool:
-    """Whether these differences, among `keys` keys, are more than timeouts explain. Marks the defect as suspected."""
+    """Whether these differences between replicas, among `keys` keys, prove `defect`: timeouts do not explain them.
+
+    In any case the defect is marked as suspected.
+    """
     differing = [each.key for found in differences.values() for each in found]
     is_plain = len({*differing}) >= PLAIN_KEYS and len(differing) >= PLAIN_SHARE * keys * len(differences)
     is_repeated = defect in subject.suspected
@@ -130,7 +148,10 @@ def _is_confirmed(subject: Subject, defect: defects.Defect, differences: Differe
 
 
 async def _judge_single_losses(subject: Subject, writes: SingleWrites, quiet_ms: float) -> int:
-    """Count the single writes that still lack a copy. Under load, a slow leader cancels its sends too late to show."""
+    """Judge and count the writes, sent one at a time, that a follower still lacks after `quiet_ms`.
+
+    These writes are needed because, under load, a slow leader cancels its sends too late for any to be lost.
+    """
     lossy = [write for write in writes.writes if write.acknowledged_ms < math.inf and not write.is_complete]
     if not lossy:
         return 0
@@ -154,7 +175,10 @@ async def _judge_single_losses(subject: Subject, writes: SingleWrites, quiet_ms:
 
 
 def _judge_sends(subject: Subject, probe: ReplicationProbe, settled: Settled, doubt: Doubt | None) -> bool:
-    """Judge the keys that were written once. Return whether there were enough, and every follower has them all."""
+    """Judge whether the leader loses sends, by the keys that were written once.
+
+    Return whether there were enough such keys, and every follower has them all.
+    """
     keys = [key for key in probe.acknowledged(KeyKind.ONCE) if key in settled.dumps[settled.leader]]
     followers = len(subject.followers)
     short = [key for key in keys if copies(settled, key) < followers]
@@ -207,7 +231,10 @@ def _judge_order(subject: Subject, probe: ReplicationProbe, settled: Settled, do
 
 
 def _clear(subject: Subject, defect: defects.Defect, evidence: str) -> None:
-    """Record `ok` for a defect because the replicas agree, or `undecided` if an earlier run has made it suspected."""
+    """Record the verdict on a defect after the replicas have agreed.
+
+    It is `ok`, or `undecided` if an earlier run of the probe has made the defect suspected.
+    """
     subject.conclude(ProbeOutcome.UNDECIDED if defect in subject.suspected else ProbeOutcome.OK, evidence, defect)
 
 
@@ -280,9 +307,10 @@ def _grid(settled: Settled, keys: Sequence[str], caption: str) -> Grid:
 
 
 def doubt_losses_under_load(subject: Subject, probe: ReplicationProbe, single_losses: int, longest_ms: float) -> None:
-    """Withdraw lost sends that single writes do not show: an overloaded leader loses them to its timeouts.
+    """Withdraw the finding of lost sends if only a heavy load showed them, and writes sent one at a time did not.
 
-    A pool explains both the slow writes and the losses, since only sends that queue can be cancelled.
+    An overloaded leader loses sends to its timeouts. The finding stays if the leader's sends queue for a pool of
+    workers: that explains both the slow writes and the losses, since only sends that queue can be cancelled.
     """
     if single_losses < 2 and probe.slowest_once_ms > 2 * longest_ms and not subject.has(defects.POOL):
         why = "copies were lost only under a load that slowed the writes down, so timeouts may have lost them"

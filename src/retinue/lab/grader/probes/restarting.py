@@ -12,7 +12,10 @@ READY_MS = 10_000.0
 """A restarted leader may refuse writes for this long."""
 POLL_S = 0.1
 RETRY_S = 1.0
-"""The pause before a write is retried. Many retries would raise a version counter so far that the defect is hidden."""
+"""The pause before a write to the restarted leader is retried.
+
+Many retries would raise its version counter so far that they would hide that the counter has started anew.
+"""
 BY_HAND = "write a key three times, restart the leader, write it again, and read it at the followers"
 
 

@@ -46,7 +46,11 @@ class Variables(NamedTuple):
 
     @classmethod
     def among(cls, own: Mapping[str, str], in_source: Iterable[str] = (), *, source_has_ms: bool = False) -> Variables:
-        """Recognise the settings by name. Names from the source count where the project sets none of that kind."""
+        """Recognise the variables for the quorum and the delays by their names.
+
+        `own` has the variables that the project sets. The names `in_source`, found in its source code, count only for a
+        setting for which `own` has none.
+        """
         numeric = [name for name, text in own.items() if not text.strip() or _AMOUNT.fullmatch(text.strip())]
         others = [name for name in in_source if name not in own]
 

@@ -26,7 +26,9 @@ TIMEOUT_S = 35
 """The timeout of curl. It is longer than a probe waits for the response of a leader without followers."""
 _KEY, _VALUE = "SNIPPETKEY", "SNIPPETVALUE"
 _VARIABLES = {_KEY: '"$key"', _VALUE: '"$key-$1"'}
-"""The shell words for the key and the value. A value begins with its key, so it can be found in a dump of any schema.
+"""The shell expressions that replace the placeholders for the key and the value in a snippet.
+
+A value begins with its key, so it can be found in a dump of any schema.
 """
 _SET_THE_URLS = "Set LEADER to the leader's URL, and FOLLOWERS to the followers' URLs, with spaces between them."
 

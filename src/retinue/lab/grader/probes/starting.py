@@ -25,7 +25,10 @@ from retinue.lab.targets.foreign.receipts import Receipts, words_of
 MIN_DELAY_MS, MAX_DELAY_MS = 100.0, 800.0
 FIRST_WRITE_TIMEOUT_S = 6.0
 LAST_WRITE_TIMEOUT_S = 15.0
-"""The write timeout where a slow write must not be taken for a failed one, as under the project's own settings."""
+"""The longer write timeout, for a start in which a slow write must not be taken for a failed one.
+
+Such is a start with the project's own settings.
+"""
 WARM_UP_S = 6.0
 """A leader may refuse writes for this long while it finds its followers. A slow one gets a second try in any case."""
 DISCOVERIES = 3
@@ -46,7 +49,7 @@ class Unhealthy(Exception):
         self.route = route
         self.puts = puts
         self.undiscovered = undiscovered
-        """The failed discovery, if not even a value was stored."""
+        """The error of the failed discovery of the solution's API, if no write even stored a value; else `None`."""
         self.is_evident = is_evident
         """Whether `route` is evidently the solution's write route."""
 
@@ -238,7 +241,10 @@ class Starter:
         return await self._try(StartSettings())
 
     async def _has_effect(self, setup: StartSettings, short: SingleWrites) -> bool:
-        """Whether a long delay in this unit makes the copies later than they were in the `short` writes."""
+        """Whether the solution reads its delays in the unit of `setup`, tested by a start with a long delay.
+
+        If it does, writes reach the followers later than the earlier writes in `short` did.
+        """
         delay_ms = max(queues.DELAY_MS, 2 * short.slowest_ms)
         await self.start(setup.with_delays(delay_ms - queues.DELAY_RANGE_MS, delay_ms))
         self._subject.progress("the unit of the delays")

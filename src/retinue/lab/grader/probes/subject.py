@@ -64,7 +64,7 @@ class Subject:
     def __init__(self, progress: Progress) -> None:
         self.progress = progress
         self.quorum: int | None = None
-        """The write quorum that the nodes were given, if known; likewise their largest delay."""
+        """The write quorum that the nodes were given, if known. `max_delay_ms` is likewise their largest delay."""
         self.max_delay_ms: float | None = None
         self.assumed_delay_ms = UNKNOWN_DELAY_MS
         """The longest that a send takes if `max_delay_ms` is not known."""
@@ -72,20 +72,24 @@ class Subject:
         """The variables that the latest start has set, as `NAME=value` words."""
         self.access = UserAccess()
         self.api: Api | None = None
-        """The routes for snippets, as far as they are known."""
+        """The solution's HTTP routes, as far as they are known, for the shell snippets that reproduce its defects."""
         self.about: dict[str, str] = {}
-        """What was discovered, for the report."""
+        """What was discovered about the solution, for the report: its nodes, API and settings."""
         self.suspected: set[Defect] = set()
-        """Defects that showed once, in a way that a stall of the machine can fake.
+        """The defects that a probe has seen once, in a way that a stall of the machine can fake.
 
         They are reported if they show again.
         """
         self.is_healthy = True
-        """Whether no node was paused or killed since the start, and no delay beyond the exercise's range is set."""
+        """Whether the nodes run undisturbed, so that writes should succeed.
+
+        That is so if no node was paused or killed since their latest start, and no delay beyond the exercise's range is
+        set.
+        """
         self.healthy_writes: list[Put] = []
         """The puts and deletes that were sent while `is_healthy` was true."""
         self.failure_in_body: Put | None = None
-        """A put of any probe whose response had a 2xx status but reported a failure in its body."""
+        """A put whose response had a 2xx status but reported a failure in its body, if any probe has made one."""
         self._signs: dict[Defect, str] = {}
         self._findings: dict[str, ProbeResult] = {}
         self._prefix = f"check{secrets.token_hex(2)}"
@@ -145,7 +149,10 @@ class Subject:
         *,
         settings: str = "",
     ) -> None:
-        """Record a defect, with the recipe that shows it. `settings`: those that it needs, if not the current ones."""
+        """Record that the solution has a defect, with the recipe by which a user reproduces it.
+
+        `settings` are the variables that the recipe needs, if they are not those of the latest start.
+        """
         if not self.has(defect):
             longest_ms = self.assumed_delay_ms if self.max_delay_ms is None else self.max_delay_ms
             lines = snippet(recipe, self.access, self.api, longest_ms)

@@ -21,7 +21,7 @@ POLL_SHARE = 0.04
 LONGEST_POLL_S = 0.2
 LEADER_POLL_S = 0.07
 STALL_MS = 120.0
-"""A read at the leader that takes longer has found it blocked, or the machine busy."""
+"""The latency above which a read at the leader counts as a stall: the leader was blocked, or the machine busy."""
 LAST_READ_MS = 2000.0
 """The longest wait for one more read of a missing copy. It is limited because the follower may be dead."""
 WRITE_TIMEOUT_S = 60.0
@@ -30,7 +30,10 @@ IDLE_READS = 6
 
 @dataclass
 class Copy:
-    """The bounds of a copy's arrival at a follower, on the target's clock."""
+    """The arrival of one write at one follower, between two times on the target's clock.
+
+    The follower still lacked the write at `absent_ms`, and had it at `present_ms`.
+    """
 
     node: str
     absent_ms: float
@@ -53,7 +56,7 @@ class Tracked:
     put: Put | None = None
     """The result of the write; `None` while there is no response."""
     stall_ms: float = 0.0
-    """For how long the leader served no reads while this was the latest write."""
+    """For how long the leader served no reads, while this was the newest write of its `Tracker`."""
     leader_read_ms: float = 0.0
     """The longest read at the leader while this was the latest write. `follower_read_ms` is the longest at a follower.
     """
@@ -61,12 +64,15 @@ class Tracked:
 
     @property
     def noise_ms(self) -> float:
-        """The noise during this write: how long a leader that got no CPU time may have held a send back."""
+        """The machine's timing noise during this write.
+
+        It is how long a leader that got no CPU time may have held a send back.
+        """
         return max(self.stall_ms, self.leader_read_ms)
 
     @property
     def delayed_ms(self) -> float:
-        """A lower bound of the time that the slowest copy took, among those that have arrived."""
+        """A lower bound of the time that this write took to reach the slowest of the followers that have it."""
         return max((copy.absent_ms - self.begun_ms for copy in self.copies if copy.has_arrived), default=0.0)
 
     @property
@@ -104,7 +110,10 @@ class Tracker:
         return [copy for write in self.writes for copy in write.copies]
 
     def write(self, followers: Sequence[str] | None = None) -> Tracked:
-        """Begin a write to a new key, with copies on these followers, or on all; on none if they cannot be read."""
+        """Begin a write to a new key, and track its arrival at these followers, by default at all.
+
+        No arrival is tracked if the followers cannot be read.
+        """
         subject = self.subject
         now_ms = subject.target.now_ms()
         nodes = subject.followers if followers is None else followers
@@ -125,7 +134,7 @@ class Tracker:
         return task
 
     def poll(self, writes: Sequence[Tracked], *, reads_leader: bool = True) -> None:
-        """Begin to poll for these writes, and stop polling for earlier ones."""
+        """Begin to poll the followers for the arrival of these writes, and stop polling for earlier writes."""
         is_first, self._polled = not self._polled, writes
         if is_first:
             for index in range(len(writes[0].copies)):
@@ -139,7 +148,10 @@ class Tracker:
         return await target.polls(POLL_S, until_ms - target.now_ms()).until(condition)
 
     async def wait_for_copies(self, write: Tracked, grace_ms: float) -> None:
-        """Give the missing copies `grace_ms` to arrive, and on a busy machine the time for one more read of each."""
+        """Wait up to `grace_ms` for a write to reach the followers that still lack it.
+
+        On a busy machine, also wait until each of them has been read once more.
+        """
         begun_ms = self.subject.target.now_ms()
         await self.wait(lambda: write.is_complete, begun_ms + grace_ms)
         await self.wait(
@@ -206,13 +218,19 @@ async def idle_noise_ms(subject: Subject) -> float:
 
 
 def ran_between(reads_ms: Iterable[float], begun_ms: float, ended_ms: float) -> bool:
-    """Whether reads ended in at least three of the four quarters of a time span, so the machine was not stalled."""
+    """Whether nodes kept serving reads from `begun_ms` to `ended_ms`, so that the machine was not stalled.
+
+    `reads_ms` has the times at which reads ended. At least three of the span's four quarters must contain one.
+    """
     quarter_ms = (ended_ms - begun_ms) / 4
     return len({int((ms - begun_ms) / quarter_ms) for ms in reads_ms if begun_ms <= ms < ended_ms}) >= 3
 
 
 def by_follower(writes: Sequence[Tracked], caption: str) -> Timeline:
-    """A timeline with a row of arrivals for each follower, from the beginning of the first write."""
+    """A timeline with a row for each follower, which shows when these writes arrived there.
+
+    Times count from the start of the first write.
+    """
     begun_ms = writes[0].begun_ms
     rows: dict[str, list[Mark]] = {"writes sent": [Mark(write.begun_ms - begun_ms, "neutral") for write in writes]}
     for write in writes:

@@ -1,4 +1,7 @@
-"""One write while some followers are down: whether it waits for them, measured from when the others have it."""
+"""Watching one write while some followers are down, to see whether its response waits for them.
+
+The wait is measured from the time at which the running followers have the write.
+"""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -9,7 +12,10 @@ from retinue.lab.grader.probes.tracking import tracking
 MARGIN_MS = 800.0
 """A write counts as waiting if it has no response this long after its copies arrived, beyond the noise."""
 PROMPT_MS = 300.0
-"""A response within this time after the copies is prompt: it has not waited for a timeout."""
+"""The longest time from a write's arrival at the running followers to a response that counts as prompt.
+
+A prompt response has not waited for a timeout.
+"""
 NOISE_TIMES = 3
 
 
@@ -20,7 +26,7 @@ class Pace(NamedTuple):
     """The longest that a write takes."""
     max_delay_ms: float
     idle_ms: float
-    """The noise of the machine."""
+    """The machine's timing noise: the longest read at the leader while no write was in flight."""
 
 
 class Watched(NamedTuple):
@@ -31,11 +37,11 @@ class Watched(NamedTuple):
     has_copies: bool
     """Whether all running followers were seen to have the write."""
     is_prompt: bool
-    """Whether the write was acknowledged soon after its copies, without waiting for anything else."""
+    """Whether the write was acknowledged soon after it reached the running followers, with no further wait."""
     waited_ms: float
     """The time from the beginning of the write to its response, or until it was abandoned."""
     unsent_ms: float
-    """For how long no follower had the write."""
+    """For how long after its start the write is known to have been on no follower."""
 
     @property
     def is_acknowledged(self) -> bool:

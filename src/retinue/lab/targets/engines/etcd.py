@@ -26,7 +26,10 @@ from retinue.plumbing.redaction import redact
 TIMEOUT_S = 5.0
 
 FEWEST_ROUND_TRIPS = 40
-"""The samples that a mean round-trip time needs. A member takes four a minute, and its first ones are too low."""
+"""How many measurements an etcd member must have of the round-trip time to a peer before their mean is used.
+
+A member takes four a minute, and its first ones are too low.
+"""
 
 _ROUND_TRIPS = re.compile(
     r'^etcd_network_peer_round_trip_time_seconds_(sum|count)\{To="([0-9a-f]+)"\} (\S+)$', re.MULTILINE
@@ -285,7 +288,7 @@ class EtcdTarget(EngineTarget):
             member.close()
 
     async def leader(self) -> str | None:
-        """The first member, while it leads."""
+        """The name of the first member, if it has led since the start; else `None`."""
         return self.nodes[0] if await self._servers.led() else None
 
     async def send_write(self, key: str, value: str | None, quorum: int, timeout_ms: float) -> None:

@@ -151,7 +151,10 @@ class PostgresServers(Servers):
 
 
 def _configure(server: Path, setting: str, value: str) -> None:
-    """Add a setting to the file of `ALTER SYSTEM`, which only the server's user can read."""
+    """Add a setting to a server's `postgresql.auto.conf`, the file of `ALTER SYSTEM`.
+
+    Only the user that runs the server can read that file.
+    """
     with (server / "postgresql.auto.conf").open("a") as settings:
         settings.write(f"{setting} = '{value}'\n")
 

@@ -24,7 +24,7 @@ PACKAGES: Final = {
 """The conda-forge package of each program, in the release series that the tests run against."""
 
 DEBIAN: Final = "usr/lib/postgresql/*/bin"
-"""Where Debian keeps programs that are not on the path."""
+"""The glob pattern, below `/`, of the folders in which Debian keeps PostgreSQL's programs that are not on `PATH`."""
 
 POLL_S = 0.1
 

@@ -70,7 +70,7 @@ class DelayProxy:
         return self._replica, b""
 
     def is_data(self, chunk: bytes) -> bool:
-        """Whether a chunk gets its own delay; other chunks arrive with the previous one."""
+        """Whether a chunk from the server gets its own simulated delay. If not, it arrives with the previous chunk."""
         return True
 
     async def _forward_delayed(self, source: asyncio.StreamReader, sink: asyncio.StreamWriter, replica: str) -> None:

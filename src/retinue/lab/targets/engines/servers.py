@@ -155,9 +155,9 @@ class Servers(ABC):
 
 
 class EngineTarget(Target):
-    """The base class of targets on another engine's servers. Each engine implements the writes and reads.
+    """The base class of targets that run on the servers of another engine than retinue.
 
-    `engine`: the engine's name and version.
+    Each engine's subclass implements the writes and reads. `engine` is the engine's name and version.
     """
 
     deletes = True

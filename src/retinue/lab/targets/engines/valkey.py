@@ -1,4 +1,7 @@
-"""Valkey target: a write is `SET` and `WAIT k` in one packet; `WAIT` returns once k replicas have it."""
+"""Valkey target: each write is sent as `SET` and `WAIT k` in one packet.
+
+`WAIT` returns once k replicas have the write.
+"""
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, closing

@@ -28,7 +28,7 @@ _NEVER = re.compile(
     r"(?i)replicat|/repl?(/|$)|internal|sync|config|quorum|delay|reset|clear|flush|wipe|shut|kill|crash|stop|restart"
     r"|promote|elect|regist|admin|docs|swagger|openapi|watch|events|stream|bench|test|analy|check_?all|metrics"
 )
-"""Paths that replicate, reset, configure or stream."""
+"""A pattern for the URL paths that discovery never tries, such as those that replicate, reset, configure or stream."""
 _WRITING = re.compile(r"(?i)(?<![a-z])(write|set|put|kv)")
 _STORING = re.compile(r"(?i)(?<![a-z])(key|store|data|value|item|entr|record|save|add|update|insert)")
 _READING = re.compile(r"(?i)(?<![a-z])(read|get|fetch|lookup)")

@@ -47,7 +47,7 @@ class Api:
     is_replicated: bool = False
     """Whether a written value reached a follower."""
     unreadable: str = ""
-    """Why there is no `reader`; empty if there is one, or if every write fails."""
+    """Why no route was found that reads at the leader; empty if there is a `reader`, or if every write fails."""
 
 
 class TrialWrite(NamedTuple):
@@ -160,7 +160,10 @@ class _Trial:
         self._numbers = itertools.count(1)
 
     async def run(self) -> Api | None:
-        """Try the writes in turn. One whose values reach a follower is preferred: others may bypass replication."""
+        """Try the candidate write routes in turn, and return the API of one that works; `None` if none does.
+
+        A route whose values reach a follower is preferred, because others may bypass replication.
+        """
         deadline_s = time.monotonic() + DEADLINE_S
         fallback: Api | None = None
         done: set[str] = set()
@@ -194,7 +197,7 @@ class _Trial:
         return TrialWrite(route, key, value, response)
 
     async def _confirm(self, first: TrialWrite) -> Api | None:
-        """Discover the rest of the API from the trial write `first`; `None` if no route returns its value."""
+        """Discover the rest of the API from the trial write `first`; `None` if no route reads its value back."""
         leader = self._leader
         if not (await self._find_read(leader, first, self._reads) or await self._find_dump(leader, first, self._dumps)):
             return None
@@ -223,7 +226,7 @@ class _Trial:
     async def _find_read(
         self, pool: Pool, wanted: TrialWrite, routes: Sequence[Route], other: TrialWrite | None = None
     ) -> ReadRoute | None:
-        """The first route that returns the value of `wanted`, and not that of `other`."""
+        """The first of these routes that returns the value of the trial write `wanted`, and not that of `other`."""
         key = wanted.key
         async for route, response in self._responses(pool, routes, key):
             is_alone = _has(response, wanted) and not (other and other is not wanted and _has(response, other))
@@ -240,7 +243,10 @@ class _Trial:
     async def _responses(
         self, pool: Pool, routes: Iterable[Route], key: str = ""
     ) -> AsyncIterator[tuple[Route, Response]]:
-        """Yield each route's response: the first alone, the others in batches. Stops once two batches time out."""
+        """Send a request to each of these routes, and yield each route that responds, with its response.
+
+        The first request is sent alone, and the others in batches. Stops once two batches have timed out.
+        """
         waiting = iter(routes)
         stalls = 0
         for size in itertools.chain([1], itertools.repeat(CONCURRENCY)):
@@ -258,7 +264,10 @@ class _Trial:
     async def _learn(
         self, pool: Pool, wanted: TrialWrite, other: TrialWrite, reads: Sequence[Route], dumps: Sequence[Route]
     ) -> tuple[ReadRoute | None, Dumper | None]:
-        """Learn to read at a node that has `wanted`: with a route for one key, or else from its dump."""
+        """Find out how to read at a node that has the trial write `wanted`. Returns the routes to read and to dump.
+
+        If the node has no route that reads one key, its dump serves for that too.
+        """
         reader = await self._find_read(pool, wanted, reads, other)
         if reader is not None:
             key = self._new_key()
@@ -269,7 +278,11 @@ class _Trial:
         return reader or (ReadRoute(dumper.route, dumper.schema) if dumper else None), dumper
 
     async def _read_followers(self, api: Api, first: TrialWrite, second: TrialWrite) -> None:
-        """Learn to read at the followers, from one that a value has reached. The leader's route is tried first."""
+        """Find the followers' routes to read and to dump, and add them to `api`.
+
+        They are learned from a follower that one of the two trial writes has reached. The leader's read route is tried
+        first.
+        """
         assert api.reader is not None
         own = [] if isinstance(api.reader.schema, DumpSchema) else [api.reader.route]
         dumps = [*dict.fromkeys([*([api.dumper.route] if api.dumper else []), *self._dumps])]

@@ -58,7 +58,10 @@ class Receipts:
         return self._common is not None
 
     def learn(self, words: Words) -> None:
-        """Learn from the fields of a response with which a healthy cluster has acknowledged a write."""
+        """Add a response with which a healthy cluster has acknowledged a write to the examples of success.
+
+        `words` has the fields of that response.
+        """
         known = words if self._common is None else self._common
         self._common = {name: word for name, word in known.items() if words.get(name) == word}
         self._usual_warnings |= _warnings(words)

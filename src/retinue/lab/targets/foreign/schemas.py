@@ -1,4 +1,7 @@
-"""Response schemas of other servers, learned from an example: where a known value appeared, all values appear."""
+"""Response schemas of servers other than retinue, each learned from an example response.
+
+The place at which a known value appeared in the example is taken to be the place of every value.
+"""
 
 import re
 from collections import deque
@@ -41,7 +44,7 @@ def _strings(document: Any) -> Iterator[tuple[Path, str]]:
 
 
 def _locate(document: Any, wanted: str) -> tuple[Path, str] | None:
-    """The string that equals `wanted`, or else the first that contains it."""
+    """The path and text of the string in a document that equals `wanted`, or else of the first that contains it."""
     found = [(path, text) for path, text in _strings(document) if wanted in text[:MAX_TEXT_CHARS]]
     return min(found, key=lambda each: each[1] != wanted, default=None)
 
@@ -61,7 +64,10 @@ class ValueSchema(NamedTuple):
 
     path: Path
     before: str = ""
-    """The text around the value, if it is part of a longer string; `{key}` stands for the key."""
+    """The text before the value, if the value is part of a longer string; `after` is the text after it.
+
+    In both, `{key}` stands for the key.
+    """
     after: str = ""
 
     @classmethod
@@ -101,7 +107,7 @@ class DumpSchema(NamedTuple):
 
     @classmethod
     def learn(cls, document: Any, key: str, value: str) -> DumpSchema | None:
-        """The schema of a dump that has this key and value; `None` if it is no dump."""
+        """Learn a dump's schema from a response `document` that has this key and value; `None` if it is no dump."""
         if (found := ValueSchema.learn(document, key, value)) is None:
             return None
         for depth in reversed(range(len(found.path))):

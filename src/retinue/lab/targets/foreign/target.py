@@ -40,7 +40,7 @@ class ForeignServer(HttpTarget):
         self.api = api
         self.quorums = () if write_quorum is None else (write_quorum,)
         self.known_keys: set[str] = set()
-        """The keys that stand in for a dump, if the server has none. Every write adds its key."""
+        """The keys that `dump` reads one by one if the server has no route for a dump. Every write adds its key."""
         self.read_timeout_s = TIMEOUT_S
         known = f"with {self.followers}" if len(pools) > 1 else "followers not known"
         quorum = "" if write_quorum is None else f", write quorum {write_quorum} as configured there"
