@@ -8,7 +8,10 @@ GC_THRESHOLD = 50_000
 
 
 def run() -> int:
-    """Run the command. By default, the garbage collector would take a tenth of a short one, in imports and at exit."""
+    """Run the `retinue` command, with less garbage collection than Python's default.
+
+    By default, the collector would take a tenth of a short command's time, during imports and at exit.
+    """
     gc.set_threshold(GC_THRESHOLD)
     atexit.register(gc.freeze)
     from retinue.cli import main

@@ -36,7 +36,7 @@ class RetinueError(Exception):
     """The HTTP status."""
     title: ClassVar[str] = "Internal error"
     subtype: ClassVar[str | None] = None
-    """Identifies an error that keeps the problem type of its base class."""
+    """The name that tells this error apart from its base class, if both have the same problem type."""
     resp_code: ClassVar[str] = "ERR"
     """The first word of the error reply in the Redis protocol."""
     exit_code: ClassVar[int] = EXIT_FAILED
@@ -420,7 +420,10 @@ def _all_errors(root: type[RetinueError]) -> list[type[RetinueError]]:
 
 @lru_cache(128)
 def _class_of(status: int, problem_type: str, subtype: str) -> type[RetinueError]:
-    """The class of a problem. It is cached, because a missing key or a failed condition is an everyday response."""
+    """The exception class for an HTTP error response with this status, problem type and subtype.
+
+    The result is cached, because a missing key or a failed condition is an everyday response.
+    """
     kinds = _all_errors(RetinueError)
     named = [kind for kind in kinds if kind.problem_type() == problem_type]
     exact = [kind for kind in named if (kind.subtype or "") == subtype]

@@ -19,7 +19,11 @@ LOG_LINES = 40
 
 
 class ClusterPool:
-    """The clusters of one pytest process: for each fixture one with the defaults, and one with the last marker."""
+    """The clusters that the fixtures of one pytest process reuse.
+
+    Each fixture has up to two: one with the default options, and one with the options of the `retinue` marker that a
+    test has most recently used with that fixture.
+    """
 
     def __init__(self) -> None:
         self._clusters: dict[tuple[str, bool], tuple[dict[str, Any], LocalCluster]] = {}
@@ -27,14 +31,17 @@ class ClusterPool:
         self._in_test: list[LocalCluster] = []
 
     def session_cluster(self, fixture: str, nodes: int) -> LocalCluster:
-        """The cluster that `fixture` gives to tests without a marker. From now on, its clients survive a reset."""
+        """The cluster that `fixture` gives to tests without a `retinue` marker, for a fixture of session scope.
+
+        From now on, its clients stay open when it is reset between tests.
+        """
         self._session_clusters.append(cluster := self._cluster(fixture, nodes, {}))
         if cluster not in self._in_test:
             self._reset(cluster)
         return cluster
 
     def empty_cluster(self, request: pytest.FixtureRequest, nodes: int) -> LocalCluster:
-        """An empty, healthy cluster with the keywords of the test's markers."""
+        """An empty, healthy cluster for a test. The keywords of the test's `retinue` markers are its options."""
         marked: dict[str, Any] = {}
         for marker in request.node.iter_markers("retinue"):  # the closest first
             if marker.args:
@@ -118,7 +125,7 @@ def retinue_session_cluster(request: pytest.FixtureRequest, _retinue_pool: Clust
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Declare the marker."""
+    """Register the pytest marker `retinue`, whose keywords configure the clusters of the fixtures."""
     config.addinivalue_line("markers", "retinue(**keywords): the arguments of LocalCluster for the retinue fixtures")
 
 

@@ -45,7 +45,10 @@ if TYPE_CHECKING:
 START_KEYS_PER_S = 5000
 """The start timeout of a restored cluster grows by one second for every this many keys or elements."""
 _DATA_LIMITS = ("max_data_bytes", "value_limit_bytes")
-"""These settings decide which data fits, so a new home needs them before its retinue.toml can be edited."""
+"""The settings that decide which data fits into a restored cluster.
+
+A restore into a new home takes them as options, because it needs them before the home's retinue.toml can be edited.
+"""
 _READING = "the end of the backup"
 
 

@@ -36,7 +36,7 @@ from retinue.plumbing.settings import PREFIX
 _PROBE_TIMEOUT_S = 2.0
 
 _MEASURING = ("lab", "bench", "check")
-"""Subcommands whose `--url` is the address of the leader."""
+"""The subcommands that measure a cluster. Their `--url` is the address of the leader."""
 _IGNORING_ENVIRONMENT = (*_MEASURING, "dashboard")
 """Subcommands that do not read `RETINUE_URL`."""
 _FOR_ANY_MEMBER = ("put", "get", "delete", "scan", "watch", "export", "load", "verify")
@@ -105,7 +105,7 @@ def private_directory(parsed: argparse.Namespace) -> str:
 
 
 def _home_for(directory: Path, other: Home | None) -> Home | None:
-    """The home that is `directory` or has it as its data directory; otherwise `other` or `None`.
+    """The home that is `directory`, or whose data directory it is. Failing that, the fallback `other`, or `None`.
 
     `other` is returned only if `directory` holds no store, as with the container image's `DATA_DIR`. If `other` is the
     default home, the directory must also be readable, because the name of a missing directory may be mistyped.

@@ -114,7 +114,10 @@ class ClusterOptions:
             raise
 
     def _kept(self, before: Mapping[str, str]) -> dict[str, str]:
-        """The settings of `before` to keep: fixed distances replace random delays, and vice versa."""
+        """The settings of the previous start (`before`) that these options neither set nor unset.
+
+        Fixed distances and random delays exclude each other: setting one kind drops the other.
+        """
         replaced = {*self.settings, *self.unset}
         if "distances_ms" in self.settings:
             replaced.update(RANDOM_DELAYS)

@@ -54,7 +54,10 @@ class LoadGenerator:
                 await asyncio.sleep(min(PAUSE_S, due_s - now_s))
 
     async def paint_picture(self) -> None:
-        """Write all keys at once, with the picture before the current one. Raises the errors of a write."""
+        """Write all canvas keys in one batch, so that they show a whole picture. Raises the errors of a write.
+
+        It is the picture that precedes the current one in `PICTURES`.
+        """
         picture = PICTURES[(_picture_number() - 1) % len(PICTURES)]
         writes = [{"key": key, "value": shade} for key, shade in zip(KEYS, picture, strict=True)]
         (await self._writes.send("POST", "/batch", {"writes": writes})).checked()

@@ -11,7 +11,10 @@ from retinue.core.entries import Entry, Kind
 from retinue.core.takeover import began_below
 
 Report = Mapping[str, Any]
-"""A node's `GET /status`, or its report of `GET /replicas` on top of that. Earlier releases report fewer fields."""
+"""What a node reports of itself: its `GET /status`, alone or with the fields of its `GET /replicas` added.
+
+Nodes of earlier releases report fewer fields.
+"""
 
 Standing = Literal["current", "old", "ahead", "never_saved", "diverged"]
 
@@ -33,9 +36,10 @@ def newest_of(reports: Sequence[Report]) -> Report | None:
 
 
 def newest_copy_of(reports: Sequence[Report]) -> Report | None:
-    """The report with the newest copy of a key.
+    """The report of the node with the newest copy of the key that the reports are about.
 
-    Entries arrive in any order, so only a leader's log has no gaps. Without one, a node that is ahead in this key wins.
+    That is the leader, if there is one. Entries arrive in any order, so only a leader's log has no gaps. Without a
+    leader, a node that is ahead in this key wins over the node with the newest log.
     """
     newest = newest_of(reports)
     if newest is None or _leads(newest, reports):
@@ -45,7 +49,10 @@ def newest_copy_of(reports: Sequence[Report]) -> Report | None:
 
 
 def may_fill_gaps(reports: Sequence[Report]) -> list[str]:
-    """The other nodes that may have writes which the newest log lacks. `reports` are those of the dashboard."""
+    """The names of the nodes that may have writes which the node with the newest log lacks.
+
+    `reports` are those that the dashboard has collected, one for each node.
+    """
     present = [report for report in reports if "problem" not in report]
     newest = newest_of(present)
     if newest is None or _leads(newest, present):
@@ -94,6 +101,6 @@ def _epoch_starts(report: Report) -> dict[int, int]:
 
 
 def _known_up_to(report: Report) -> int:
-    """The last version at which the key certainly had the value in this node's report."""
+    """The last version up to which the key of this report certainly had the value that the report shows."""
     writes = filter(None, (report["item"], report.get("uncommitted")))
     return int(max([report["trusted"], *(write["version"] for write in writes)]))

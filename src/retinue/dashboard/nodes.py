@@ -107,7 +107,10 @@ class PolledNodes:
                 await asyncio.sleep(POLL_S if watched() else IDLE_POLL_S)
 
     def _follow_members(self) -> None:
-        """Update the list of nodes from a local cluster's members. A former node must get no request with the token."""
+        """Update the polled nodes from the present members of a local cluster.
+
+        A former member is dropped, because it must get no request that carries the token.
+        """
         if (cluster := self._cluster) is not None:
             with suppress(ClusterError, SettingsError):
                 cluster.reload()

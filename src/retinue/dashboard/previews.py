@@ -1,4 +1,8 @@
-"""The list of keys: the page of the node with the newest log and, while nobody leads, the writes in that log's gaps."""
+"""The dashboard's list of keys, a page at a time.
+
+A page comes from the node with the newest log. While nobody leads, that log may have gaps, so the writes that it lacks
+are added from the other nodes.
+"""
 
 import asyncio
 from collections.abc import Mapping

@@ -26,9 +26,10 @@ ENDED = "This practice cluster has ended: POST /practice starts a new one."
 
 
 class ShownCluster:
-    """Polls the nodes and relays their events, from `start` until `stop`.
+    """A cluster that the dashboard shows. From `start` until `stop`, it polls the nodes and relays their events.
 
-    `cluster` has the nodes' processes, if they run on this machine. `page` is the URL below which its routes are.
+    `cluster` has the nodes' processes, if they run on this machine. `page` is the URL below which the dashboard serves
+    the routes for this cluster.
     """
 
     def __init__(
@@ -69,7 +70,10 @@ class ShownCluster:
         self._loops = [asyncio.create_task(supervise(loop)) for loop in loops]
 
     async def stop(self) -> None:
-        """End the streams and the load, and wait for an action in flight, which must not hit the next round."""
+        """End the event streams and the load generator, and wait for an action on a node that is in flight.
+
+        Such an action must not hit the next run of the practice cluster.
+        """
         loops, self._loops = self._loops, []
         self.events.close()
         for loop in loops:

@@ -48,7 +48,10 @@ class Ticks:
         return self._merged(tick, nodes)
 
     def _count(self, tick: TickEvent) -> None:
-        """Add the write outcomes since the last tick. A leader counts from 0, starting with its first viewer."""
+        """Add the write outcomes since the previous tick to the dashboard's totals.
+
+        A tick has the leader's own totals, which start at 0 when that leader gets its first viewer.
+        """
         now = Counter(msgspec.to_builtins(tick.tally))
         continues = self._last is not None and self._last.epoch == tick.epoch and now >= self._before
         self._counted += now - self._before if continues else now

@@ -115,10 +115,10 @@ class ChunkRecord(msgspec.Struct, omit_defaults=True, kw_only=True):
         return self == msgspec.structs.replace(before, offset=before.end, elements=self.elements)
 
     def stored(self, known_parts: set[bytes]) -> tuple[bytes, int]:
-        """The chunk as a patch, and its type. Raises `ValueError` and `msgspec.MsgspecError` unless it is valid.
+        """Convert this record's elements to their stored form. Returns the encoded patch and the collection's type.
 
-        `known_parts` collects the groups, consumers and pending entries of a stream. Pass the same set, which is empty
-        at first, for all records of a key.
+        Raises `ValueError` and `msgspec.MsgspecError` unless the record is valid. `known_parts` collects the groups,
+        consumers and pending entries of a stream. Pass the same set, which is empty at first, for all records of a key.
         """
         if self.type not in _COLLECTION_TYPES:
             raise ValueError(f"key {self.key!r} cannot have the type {self.type!r}")

@@ -189,7 +189,10 @@ class Reader:
         return msgspec.convert(fields, Header)
 
     def _is_trailer(self, line: bytes) -> bool:
-        """Whether this line is a trailer. Raises `BackupError` unless it matches, and ends the file."""
+        """Whether this line is the trailer, the last line of a backup.
+
+        Raises `BackupError` for a trailer whose key count or checksum is wrong, or that is followed by more text.
+        """
         try:
             trailer = msgspec.json.decode(line, type=Trailer)
         except msgspec.MsgspecError:

@@ -11,6 +11,9 @@ from retinue.core.takeover import Merge
 def taken_over(
     hard: HardState, epochs: dict[int, int], above: Iterable[Entry], requests: Mapping[str, tuple[int, int]]
 ) -> list[Entry]:
-    """The entries after `hard.trusted`, without a hole, that a take-over by this node alone would commit."""
+    """The entries above the trusted prefix that this node would commit if it took over with only its own promise.
+
+    They follow `hard.trusted` without a hole.
+    """
     own = Promise(hard.promised, hard.node_id, hard.voter, hard.trusted, hard.chain, 0, 0, epochs, None, list(above))
     return Merge(hard.promised, hard.trusted, [own], requests, Limits().retention).entries()

@@ -23,7 +23,10 @@ MAX_NEW_KEYS = 2 * CELLS
 """The number of newly written keys that one tick considers."""
 
 MAX_SCANNED_KEYS = 32 * CELLS
-"""The number of keys after which a search of the entries or the table ends, even if all were deleted or internal."""
+"""The most keys that a tick examines, in new entries or in the table, when it looks for keys to show.
+
+The search ends there even if all of them were deleted or internal.
+"""
 
 
 def shade_of(value: bytes) -> int:
@@ -48,7 +51,7 @@ class Canvas:
 
     def __init__(self, leadership: Leadership, is_committed: Callable[[int], bool]) -> None:
         self.cells = PAINTED
-        """The cell of each key that is shown, or would be if it existed."""
+        """The index of each key's cell in the grid, for the keys that are shown, or would be if they existed."""
         self._leadership = leadership
         self._is_committed = is_committed
         self._other_keys: list[str] = []

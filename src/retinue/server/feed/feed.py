@@ -50,7 +50,11 @@ RECENT_BYTES = 256 << 10
 
 MIN_WARM_UP_MS = 50.0
 WARM_UP_QUANTILE = 0.999
-"""After a change, latencies are ignored for this quantile of the old or new delay, whichever is longer."""
+"""The quantile of a simulated delay that gives the warm-up time, during which latencies are ignored.
+
+A warm-up follows each change of the settings or of a node's state. Of the delays before and after the change, the
+longer one counts.
+"""
 
 _encode = msgspec.json.Encoder().encode
 
@@ -61,7 +65,10 @@ def encoded(event: LiveEvent) -> bytes:
 
 
 class Viewer:
-    """The buffer of one event stream. `drop` closes the connection if the client does not read."""
+    """The event stream of one client of `GET /events`: a buffer of the events that the client has yet to get.
+
+    The callback `drop` closes the connection. It is called if the client does not read.
+    """
 
     def __init__(self, drop: Callable[[], None]) -> None:
         self._drop = drop

@@ -57,7 +57,10 @@ class _Traced(NamedTuple):
 
 
 class Traces:
-    """Counts and traces the writes of one leadership. `publish` receives the events of traced writes."""
+    """Counts the writes of one leadership for the live page, and follows a few of them until they are acknowledged.
+
+    Those few are *traced*, and `publish` receives their events.
+    """
 
     def __init__(
         self,
@@ -71,7 +74,7 @@ class Traces:
         self.tally = Tally()
         self._is_committed = is_committed
         self._drawn = drawn
-        """Simulated delays, by version."""
+        """The simulated network delays that were drawn for each entry, by version."""
         self._publish = publish
         self._budget = BURST
         self._mine_budget = MINE_PER_TICK
@@ -90,7 +93,7 @@ class Traces:
     # --- WriteObserver ---
 
     def needs_single_write(self) -> bool:
-        """Whether the next write must bypass batching, because no write has been traced lately."""
+        """Whether the next write must bypass batching so that it can be traced, because none has been traced lately."""
         return self._budget == BURST
 
     def on_write(self, write: Write, since_ms: float, *, traced: bool) -> None:

@@ -165,7 +165,10 @@ class HttpApp:
         return response
 
     def _admit(self, request: NodeRequest) -> HttpRoute | None:
-        """Route and check a request. Return `None` for an `OPTIONS` request that has no handler."""
+        """Find the route of a request, and check its headers, host, origin and role.
+
+        Returns `None` for an `OPTIONS` request that has no handler.
+        """
         if b"retinue-directory" in request.headers:
             self.guard.check_directory(request.headers[b"retinue-directory"])
         methods = self._methods.get(request.path_prefix)

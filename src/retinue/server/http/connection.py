@@ -65,7 +65,10 @@ class ConnectionLimits:
         """Connections that are blocked until their client reads, oldest first."""
 
     def wait_for_reader(self, connection: HttpConnection) -> None:
-        """Register a blocked connection. If unread responses take too much memory, close those blocked longest."""
+        """Register a connection that is blocked until its client reads its responses.
+
+        If the unread responses of all such connections take too much memory, close those that are blocked longest.
+        """
         self.unread[connection] = None
         held_bytes = sum(blocked.transport.get_write_buffer_size() for blocked in self.unread)
         for blocked in list(self.unread):
@@ -135,7 +138,10 @@ class HttpConnection(UvicornConnection):
     # --- transport callbacks ---
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """Accept the connection. Above `max_connections` it is in the reserve."""
+        """Accept the connection.
+
+        Above `max_connections`, it joins a small reserve of connections on which only probes are served.
+        """
         super().connection_made(transport)
         self.flow = _FlowControl(transport, self._buffer)
         limits = self._limits
@@ -326,7 +332,10 @@ class HttpConnection(UvicornConnection):
         return True
 
     def _wait_for_body(self, head: bytes, length: int) -> bool:
-        """Put a head back into the buffer until its body is complete. Return false if it cannot wait."""
+        """Put a request's line and headers (`head`) back into the buffer, until its body of `length` bytes is there.
+
+        Returns false if the request cannot wait: the input has ended, or too much of it is buffered.
+        """
         if self._eof or len(head) + len(self._buffer) > HEADER_LIMIT_BYTES:
             return False
         self._buffer[:0] = head
@@ -342,7 +351,10 @@ class HttpConnection(UvicornConnection):
             self._feed()
 
     async def _respond_on_fast_path(self, response: Response) -> None:
-        """Pass a response to the outbox. The request is in flight until that calls `send_response`."""
+        """Pass the response of a request on the fast path to the `Outbox`, which may send it later.
+
+        The request stays in flight until the outbox calls `send_response`.
+        """
         cycle: FastPathCycle | None = self.cycle  # type: ignore[assignment]
         if cycle is not None:
             body = b"" if cycle.is_head else response.body

@@ -26,7 +26,7 @@ def ttl_ms(ttl_s: float | None) -> int:
 
 
 def stamped(changes: Iterable[Change]) -> tuple[Change, ...]:
-    """Start the TTLs of these changes now."""
+    """Return these changes with each TTL in `expires_ms` replaced by the timestamp at which it ends, from now."""
     start_ms = now_ms()
     return tuple(
         structs.replace(change, expires_ms=start_ms + change.expires_ms) if change.expires_ms else change
@@ -35,14 +35,18 @@ def stamped(changes: Iterable[Change]) -> tuple[Change, ...]:
 
 
 def fingerprint(changes: Iterable[Change], db: int = 0) -> int:
-    """The CRC-32 by which a retry is recognized. It covers changes whose `expires_ms` is still a TTL."""
+    """The CRC-32 of a write's changes, by which a retry of the write is recognized.
+
+    Pass the changes from before `stamped`, whose `expires_ms` is still a TTL.
+    """
     return zlib.crc32(b"".join(change.fingerprint().to_bytes(4) for change in changes), db)
 
 
 def first_expiry(request: NodeRequest, receipt: Receipt, changes: Iterable[Change]) -> int | UnsetType:
-    """The `expires_ms` of a receipt: the earliest of these stamped changes.
+    """The `expires_ms` for a write's receipt: the earliest expiry timestamp among its changes, as from `stamped`.
 
-    A retry has not stored its own timestamps. It gets the one of the first attempt, unless that value is gone.
+    The timestamps of a retry were not stored. So its receipt gets the timestamp of the first attempt, or none if that
+    value is gone.
     """
     first = min((change for change in changes if change.expires_ms), key=lambda change: change.expires_ms, default=None)
     if first is None:

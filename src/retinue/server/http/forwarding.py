@@ -84,7 +84,10 @@ class Forwarder:
         self._pool_key = ("", "")
 
     def takes(self, request: NodeRequest, route: HttpRoute) -> bool:
-        """Whether to forward this request. If not, its handler serves or refuses it."""
+        """Whether to forward this request to the leader.
+
+        If not, the route's handler on this node serves or refuses it.
+        """
         if route.role is Role.WRITE:
             return request.may_be_forwarded and upstream(self._node) is not None
         is_page = route.query is ListQuery and not request.prefers(LINES)

@@ -106,7 +106,11 @@ async def get_key(request: NodeRequest) -> Response:
 
 
 def _matches_header(request: NodeRequest, found: ReadResponse, header: bytes) -> bool:
-    """Whether a conditional header matches. A session read returns no uncommitted value but its token's write."""
+    """Whether the `If-Match` or `If-None-Match` header named `header` matches the value that was read.
+
+    The value of a read with `min_version` counts as committed: the only uncommitted value that such a read returns is
+    the write of its own session token.
+    """
     is_certain = bool(found.session) or "min_version" in request.query(ReadQuery)
     return matches(request.headers[header], found.row.version, found.row.epoch, committed=is_certain)
 

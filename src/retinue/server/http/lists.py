@@ -42,7 +42,10 @@ async def list_keys(request: NodeRequest) -> Response:
 
 
 async def join_session(request: NodeRequest, query: dict[str, Any]) -> str | None:
-    """Wait until this node's trusted prefix includes the `min_version` of a read of keys, and return its level."""
+    """Wait until this node trusts the `min_version` in the query of a read of several keys, if it has one.
+
+    Returns the level of the read, such as `strong`.
+    """
     node, level = request.node, query.get("read") or default_level(request)
     if "min_version" in query:
         if level in ("committed", "strong"):

@@ -103,7 +103,10 @@ async def add_response(node: Node, body: NewMember) -> Response:
 
 
 def _not_applied(node: Node, name: str | None, label: str, write_quorum: WriteQuorum | None = None) -> str:
-    """The sentences to append to a response if its label or quorum was ignored, as the change was made before."""
+    """The sentences to append to the response to a membership change, if its label or write quorum was ignored.
+
+    That happens when the change had been made before this request.
+    """
     text = ""
     if name is not None and label and node.cluster.label_of(name) != label:
         text += f". It was not renamed to {label}: only a new machine gets a new name"

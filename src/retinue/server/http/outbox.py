@@ -30,9 +30,10 @@ class Outbox:
         self._last_id = 0
 
     def send(self, connection: HttpConnection, response: bytes) -> None:
-        """Send an encoded response: at once, if waiting would gain nothing or put it behind a commit.
+        """Send an encoded response, normally together with the others of this loop iteration.
 
-        A connection that also got the previous response has no others to wait for.
+        It is sent at once if it is long, or if waiting would put it behind a commit. So it is if its connection also
+        got the previous response, because there are no others to wait for then.
         """
         previous_id, self._last_id = self._last_id, id(connection)
         would_follow_cycle = not self._waiting and self._node.is_cycle_scheduled()

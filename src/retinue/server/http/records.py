@@ -104,7 +104,10 @@ async def _extend(page: RecordPage, node: Node, prefix: str, db: int, room_bytes
 
 
 def _keys_without_text(node: Node, prefix: str, db: int) -> list[str]:
-    """The sentences for `left_out` that name the keys with this prefix which only Redis clients can use."""
+    """Sentences for a page's field `left_out`, which name the keys with this prefix that cannot be exported.
+
+    These keys are empty, too long or not UTF-8, so only Redis clients can use them.
+    """
     database = node.names.databases[db]
     ranges = [each for each in database.ranges(prefix.encode()) if each not in database.text_ranges(prefix)]
     names, after = list[str](), None

@@ -300,7 +300,7 @@ class NodeRequest:
 
     @property
     def may_be_forwarded(self) -> bool:
-        """Whether this node sends the request to the leader, unless it leads."""
+        """Whether forwarding to the leader is on, and the request does not decline it with `Retinue-Forward: no`."""
         return self.app.forwarder is not None and self.headers.get(b"retinue-forward", b"").strip().lower() != b"no"
 
     def prefers(self, media_type: str) -> bool:

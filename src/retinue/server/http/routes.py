@@ -63,7 +63,10 @@ class HttpRoute:
     accepted: Any = None
     """Schema of a 202 response, if the route has one."""
     probe: bool = False
-    """Whether this is a load balancer probe, which handles `OPTIONS` like `GET` and is served on the reserve too."""
+    """Whether this route is a probe for load balancers.
+
+    A probe handles `OPTIONS` like `GET`, and is also served on the few connections above `max_connections`.
+    """
     one_key: bool = False
     """Whether the route concerns one key. Its handler then takes the fast path, under the rules in `fast_path.py`."""
 

@@ -40,7 +40,7 @@ class CircuitHost(Protocol):
     """The I/O and the clock that a circuit needs. `Relay` provides them, and so does the simulator."""
 
     cursor: int
-    """The newest committed version that the proxy knows of. The circuit raises it."""
+    """The newest committed version that the proxy knows of. A circuit increases it when a reply shows a later one."""
 
     @property
     def now_ms(self) -> float:
@@ -53,7 +53,10 @@ class CircuitHost(Protocol):
         """Send data to the leader, on the current link."""
 
     def close(self, reason: str) -> None:
-        """Close the client's connection, and `abandon` or `leave` the circuit. An ordinary end has no reason."""
+        """Close the client's connection, and `abandon` or `leave` the circuit.
+
+        `reason` is empty for an ordinary end.
+        """
 
 
 class Circuit:
@@ -69,31 +72,37 @@ class Circuit:
         self.answered = 0
         """The position of the first request without a reply. Positions count the requests of the circuit."""
         self.pending_reads = 0
-        """How many reads without a position have no reply."""
+        """How many of the reads that `try_reads` has sent outside a round have no reply yet."""
         self.is_ready = False
         """Whether the circuit has a link on which rounds can be sent."""
         self.has_begun = False
-        """Whether a leader may have got a request."""
+        """Whether the circuit has sent a round, so that a leader may have got one of its requests."""
         self.is_authenticated = False
         """Whether the client may do more than authenticate."""
         self.has_popped = False
-        """Whether the cluster may have a pop receipt for a reply that the proxy has got."""
+        """Whether the proxy has got the reply to a blocking pop whose pop receipt the cluster may still hold."""
         self.is_stopping = False
-        """Whether the proxy has ended the client's input. A blocking command that then gives up has not timed out."""
+        """Whether the proxy has ended the client's input, because the proxy is stopping.
+
+        An empty reply to a blocking command then does not mean that the command has timed out.
+        """
         self.subscriptions: dict[bytes, None] = {}
         self._transaction: list[bytes] = []
         self._reads = b""
-        """The client's last input that was sent without positions. It ends with the pending reads."""
+        """The input that `try_reads` last sent outside a round. Its last `pending_reads` requests have no reply yet."""
         self._takes_reads = False
-        """Whether the leader accepts reads without positions now, as its last `Replies` frame has reported."""
+        """Whether the leader now accepts reads outside a round (`try_reads`), as its last `Replies` frame reported."""
         self._state, self._cursor, self._links = b"", 0, 0
         self._sent_ms = 0.0
         self._since = 0
         self._outages = 0
         self._delivered: int | None = None
-        """Once the client has left, the position before which it has got the replies; until then `None`."""
+        """Once the client has left, the number of its requests whose replies it has got; until then `None`."""
         self._awaits_horizons = True
-        """Whether an empty round must precede the next write or subscription, so that the leader sets its horizons."""
+        """Whether the leader has yet to confirm that the cluster has stored its horizons.
+
+        If so, an empty round, which makes the leader store them, must precede the next write or subscription.
+        """
         self._was_cut = self._has_left = self._has_ended_input = False
         self._reader = frames.ProxyFrameReader(frames.TO_PROXY)
         self._chunks: list[bytes] = []
@@ -111,7 +120,10 @@ class Circuit:
 
     @property
     def has_requests(self) -> bool:
-        """Whether a request of the client, or the settlement, has no reply yet."""
+        """Whether a request of the client has no reply yet, or the circuit has yet to settle.
+
+        To settle is to report to the leader which replies a client that has left got, so that its pop receipt ends.
+        """
         return bool(self.round or self.pending_reads or self.waiting.requests) or self._must_settle
 
     @property
@@ -131,7 +143,10 @@ class Circuit:
 
     @property
     def is_urgent(self) -> bool:
-        """Whether the circuit needs a link soon: for a reply, for messages, or to claim its last job's pop receipt."""
+        """Whether the circuit needs a link soon.
+
+        It does if it waits for a reply or for pub/sub messages, or must claim the pop receipt of the client's last job.
+        """
         return self.has_requests or bool(self.subscriptions) or self.has_popped
 
     @property
@@ -145,7 +160,10 @@ class Circuit:
     # --- the client ---
 
     def try_reads(self, data: bytes) -> bool:
-        """Send this input without positions, if it only reads and all earlier requests have their replies."""
+        """Send this input to the leader as a `Reads` frame, outside any round, and return whether that was possible.
+
+        The input must have only reads, and all earlier requests must have their replies.
+        """
         if not (self.is_ready and self._takes_reads and self.is_idle) or self.waiting.requests:
             return False
         if not (count := count_reads(data)):
@@ -155,7 +173,7 @@ class Circuit:
         return True
 
     def advance(self, *, continues: bool = False) -> None:
-        """Send the next round, if that is possible now."""
+        """Send the next round, if the link is ready and all earlier requests have their replies."""
         if self.is_ready and not (self.round or self.pending_reads) and self.has_requests:
             if self._must_settle or (self._awaits_horizons and self.waiting.needs_horizons):
                 name = _SETTLEMENT if self._must_settle else b""
@@ -180,7 +198,11 @@ class Circuit:
             self._delivered = self.answered
 
     def abandon(self) -> bool:
-        """Drop the client's requests, and return whether the circuit has to settle. That may need a new link."""
+        """Drop the requests of a client that has left, and return whether the circuit has yet to settle.
+
+        To settle is to report to the leader which replies the client got, so that its pop receipt ends. That may need a
+        new link.
+        """
         self.lose_client()
         self.waiting = self.rounds_class()
         if self._must_settle and self.round:
@@ -206,13 +228,16 @@ class Circuit:
     # --- links ---
 
     def opening(self, cluster_id: str, epoch: int) -> bytes:
-        """The request that begins a new link. Nothing may follow before its reply: it might arrive much later."""
+        """The `PROXY OPEN` request that begins a new link.
+
+        Nothing else may be sent before its reply, because what is sent might arrive much later.
+        """
         self._links += 1
         words = frames.VERSION, cluster_id, epoch, self.id.decode(), self._links, "RESUME" if self.has_begun else "NEW"
         return request(b"PROXY", b"OPEN", *[str(word).encode() for word in words])
 
     def move(self) -> None:
-        """Prepare an idle circuit to go on in another cluster."""
+        """Forget what an idle circuit knows of its present cluster, so that it can continue in another one."""
         self._cursor, self._awaits_horizons, self.has_popped = 0, True, False
 
     def opened(self) -> None:
@@ -228,7 +253,10 @@ class Circuit:
             self._host.send_to_leader(frame(header, *self.subscriptions, *self._transaction))
 
     def lose_link(self) -> None:
-        """Record that the link is gone, or that there is no leader. Pending reads become the current round."""
+        """Record that the link is gone, or that there is no leader.
+
+        Reads that were sent outside a round, and have no reply, become the current round, so that they are sent again.
+        """
         self.is_ready, self._was_cut, self._chunks = False, True, []
         if self.pending_reads:
             self.round = [

@@ -30,7 +30,7 @@ class ClientInput:
         self.unparsed_bytes += len(data)
 
     def move(self, cursor: int) -> None:
-        """Give all chunks a cursor of the cluster that the proxy has just found."""
+        """Set the `Arrival.cursor` of all buffered input to this version of a cluster that the proxy has just found."""
         self._chunks = deque((data, Arrival(cursor, arrival.outages)) for data, arrival in self._chunks)
 
     def take(self) -> bytes:

@@ -12,10 +12,10 @@ PROBE_S = 0.02
 
 
 class Caller(Protocol):
-    """What the pacer needs of a relay that waits to open a link."""
+    """A relay that waits for its turn to open a link, as the `LinkPacer` uses it."""
 
     def dial(self) -> None:
-        """Begin a link."""
+        """Begin to connect to the leader."""
 
 
 class LinkPacer:
@@ -37,12 +37,15 @@ class LinkPacer:
         self._schedule()
 
     def promote(self, caller: Caller) -> None:
-        """Make a caller urgent, if it waits."""
+        """Move a relay that waits to open a link into the urgent queue, which goes first. Others are not affected."""
         if caller in self._idle:
             self._urgent[caller] = self._idle.pop(caller)
 
     def release(self, caller: Caller, *, has_failed: bool | None = None) -> None:
-        """Free a caller's place, because its link has opened or failed, or (`has_failed=None`) is no longer wanted."""
+        """Remove a relay from the queues, and from the links that are being opened, so that another may open one.
+
+        `has_failed` is false if its link has opened, true if that has failed, and `None` if it is no longer wanted.
+        """
         self._urgent.pop(caller, None)
         self._idle.pop(caller, None)
         if caller in self._opening:

@@ -29,7 +29,10 @@ SEARCH_POLL_S, LEADER_POLL_S, FOLLOWER_POLL_S, IDLE_POLL_S = 0.1, 0.25, 2.0, 5.0
 """How often a node is polled: in a search, as the leader, as another node, and while the proxy has no clients."""
 
 SILENT_S, SEARCH_S = 0.75, 1.0
-"""A search lasts while the leader has been silent for `SILENT_S`, and for `SEARCH_S` after a link was lost."""
+"""The two times that define a search for the leader, in which the proxy polls all nodes often.
+
+It searches while the leader has been silent for at least `SILENT_S`, and for `SEARCH_S` after a link was lost.
+"""
 
 TIMEOUT_S = 2.0
 
@@ -79,7 +82,7 @@ class _Node:
     name: str = ""
     """The member name that the node was last known by."""
     is_polled: bool = False
-    """Whether a poll has ended since the last new address was learned."""
+    """Whether a poll of this node has ended, with or without success, since the proxy last learned a new address."""
 
 
 class Discovery:

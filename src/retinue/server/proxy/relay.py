@@ -36,11 +36,17 @@ Above `INPUT_BYTES` of unparsed input, a client is read from only while the prox
 """
 
 PIPELINE_BYTES = 64 << 20
-"""The input that is read ahead even if no reply waits: a client's timeout covers the sending of a whole pipeline."""
+"""How much of a client's input the proxy reads ahead, even if the client has no unread reply.
+
+The reason is that a client's timeout covers the sending of a whole pipeline.
+"""
 
 RETRY_S, MAX_RETRY_S = 0.02, 0.32
 SILENT_S = 5.0
-"""The silence after which a link is replaced although its leader responds. A leader sends a frame each second."""
+"""How long a link may bring no frame before it is replaced, even though its leader responds to polls.
+
+A leader sends a frame each second.
+"""
 
 MOVED_S = 1.5
 """The silence after which a link is replaced if its leader's address has changed."""
@@ -49,7 +55,10 @@ UNLINKED_S = 1.0
 """The wait for a link, while no leader accepts links, after which a client is in an outage."""
 
 OUTAGE_S = 120.0
-"""The time after which a client is closed if its request has had no working link, or if it is stuck in sending."""
+"""How long a client may make no progress before it is closed.
+
+That applies while its request has no working link, and while it neither reads its replies nor can send more.
+"""
 
 _TOO_MANY_CLIENTS = b"-ERR max number of clients"
 _RETRY, _FOREIGN = (f"-{code} ".encode() for code in (frames.RETRY, frames.FOREIGN))
@@ -67,7 +76,10 @@ class Relay(asyncio.Protocol):
         self._input = ClientInput()
         self._unread_bytes = 0
         self._reply_bytes = 0
-        """The largest write since the client had read everything. The transport keeps all of it until its end."""
+        """The size of the largest write to the client since its transport's buffer was last empty.
+
+        The transport keeps all of a write in memory until the last byte is sent.
+        """
         self._cluster_id = ""
         self._problem = ""
         """The cause of the current outage; empty if there is none."""
@@ -75,9 +87,9 @@ class Relay(asyncio.Protocol):
         self._has_eof = self._is_gone = False
         """Whether the client has ended its input, and whether its socket is closed."""
         self._is_closed = self._has_ended = False
-        """Whether the client's requests are no longer sent, and whether the circuit has ended.
+        """Two stages of the end: the client's requests are no longer sent, and then the circuit has ended.
 
-        In between, it settles.
+        In between, the circuit reports to the leader which replies the client got, so that its pop receipt ends.
         """
         self._retry: asyncio.TimerHandle | None = None
         self._retry_s = RETRY_S
@@ -321,7 +333,10 @@ class Relay(asyncio.Protocol):
         return not self._circuit.has_begun or (self._server.outlasts_resets and self._circuit.is_idle)
 
     def opening(self, leader: Leader) -> bytes:
-        """The first request of a link. A circuit belongs to the cluster to which it has sent a round."""
+        """The `PROXY OPEN` request that begins a link to this leader.
+
+        It names the circuit's cluster, which is the one to which the circuit has sent a round.
+        """
         if leader.cluster_id != self._cluster_id and self._may_change_cluster:
             self._cluster_id = leader.cluster_id
             self._circuit.move()
@@ -384,7 +399,10 @@ class Relay(asyncio.Protocol):
         self._begin_outage(problem)
 
     def _begin_outage(self, problem: str) -> None:
-        """Record an outage. A client without a circuit is closed, because its bytes cannot be sent again."""
+        """Record that the client has no working link, because of `problem`.
+
+        A client whose bytes are passed on without a circuit is closed, because they cannot be sent again.
+        """
         self._problem = problem
         if self._is_plain:
             self.close("")

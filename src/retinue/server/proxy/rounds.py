@@ -35,7 +35,7 @@ class RequestKind(Flag):
     BLOCKS = auto()
     SUBSCRIBES = auto()
     UNRECORDED = auto()
-    """The request has an effect that leaves no record, so it cannot be sent again."""
+    """The leader keeps no record of the request's effect, as with `CLIENT KILL`, so it cannot be sent again."""
 
 
 _NEUTRAL = RequestKind.NEUTRAL  # Each access to an enum member costs a lookup.
@@ -70,9 +70,9 @@ class Arrival(msgspec.Struct, frozen=True):
     """The state of the proxy at the time when a request reached it."""
 
     cursor: int
-    """The newest committed version that the proxy knew of."""
+    """The newest committed version that the proxy knew of when the request arrived."""
     outages: int
-    """The number of outages that the request's circuit had gone through."""
+    """How many times the request's circuit had lost its link and got a new one when the request arrived."""
 
 
 class RedisRequest(msgspec.Struct, frozen=True):
@@ -113,9 +113,9 @@ class Rounds:
 
     @property
     def needs_horizons(self) -> bool:
-        """Whether a waiting request writes or subscribes.
+        """Whether one of the requests that have not been sent writes or subscribes.
 
-        Resuming it needs the horizons (`node/writes/circuits.py`).
+        To resume such a request on another link, the cluster must have stored its horizons (`node/writes/circuits.py`).
         """
         return any(each.kind & (RequestKind.WRITES | RequestKind.SUBSCRIBES) for each in self.requests)
 

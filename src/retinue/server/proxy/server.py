@@ -34,7 +34,10 @@ STOP_GRACE_S, STOP_POLL_S = 4.0, 0.01
 """How long a proxy that stops waits for the replies to the requests that have arrived. That covers a failover."""
 
 UNBLOCK_S = 2.5
-"""The part of `STOP_GRACE_S` that is spent on blocking commands, before the input of the other clients is ended."""
+"""How long a stopping proxy waits for its clients' blocking commands to end. This is a part of `STOP_GRACE_S`.
+
+Only afterwards does it end the input of the other clients.
+"""
 
 _CANNOT_WAIT = "the proxy stops, and cannot wait for its replies"
 
@@ -56,7 +59,10 @@ class ProxyServer:
         self, find_access: Callable[[], Access], *, needs_tokens: bool = False, outlasts_resets: bool = False
     ) -> None:
         self.outlasts_resets = outlasts_resets
-        """Whether an idle client goes on in a new cluster. Otherwise it is closed, so that it notices the loss."""
+        """Whether an idle client stays connected when the cluster is replaced by a new one.
+
+        Otherwise the client is closed, so that it notices the loss of the data.
+        """
         self.discovery = Discovery(find_access, self._follow_leader, needs_tokens=needs_tokens)
         self.dialer = LinkPacer()
         self.memory_bytes = usable_bytes(1) // MEMORY_SHARE
@@ -145,7 +151,7 @@ class ProxyServer:
 
     @property
     def has_room(self) -> bool:
-        """Whether input may be read ahead."""
+        """Whether the buffers of all clients take less than half of their memory limit, so input may be read ahead."""
         return 2 * (self._buffered_bytes + self._unchecked_bytes) < self.memory_bytes
 
     def track(self, size_bytes: int) -> None:
@@ -163,13 +169,16 @@ class ProxyServer:
             largest.close(f"it holds the most of the {self.memory_bytes >> 20} MiB for all buffers", flushes=False)
 
     def _return_memory(self) -> None:
-        """Trim the heap when the buffers have shrunk. They are counted only if they may be large enough for that."""
+        """Return free memory to the system once the clients' buffers have shrunk.
+
+        The buffers are measured only if they may be large enough for that to matter.
+        """
         if self._buffered_bytes + self._unchecked_bytes >= MIN_BYTES:
             self._check_memory()
         self._trimmer.tick(self._buffered_bytes, clock.node_s())
 
     def note_plain_forwarding(self, reason: str) -> None:
-        """Log once for each leader that its clients get no circuit."""
+        """Warn, once for each leader, that it opens no circuits, so that a failover will close the clients."""
         if not self._has_noted_plain_forwarding:
             self._has_noted_plain_forwarding = True
             log.warning("the leader opens no circuits (%s): a failover will close the clients that connect now", reason)

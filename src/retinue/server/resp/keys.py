@@ -51,7 +51,7 @@ LOADING_SNAPSHOT = "LOADING this node is loading a snapshot: use another node, o
 PATTERN_LIMIT_BYTES = TEXT_KEY_BYTES
 
 PASSED_KEYS = 20_000
-"""The most keys that one page of a scan passes over. Most of them may belong to other databases."""
+"""The most keys of the table that one page of a scan examines. Most of them may belong to other databases."""
 
 
 class View:
@@ -112,7 +112,10 @@ class View:
         return row if row is None or not row.expires_ms else alive(self._replica, key, row)
 
     def stored_rows(self, keys: list[str]) -> list[tuple[str, Row]]:
-        """Each of these names that has a row, with that row. It leaves out the newest writes, and never raises."""
+        """The name and the table's row of each of these keys that has one.
+
+        Writes that have not reached the table yet are not seen. Unlike the other methods, this never raises.
+        """
         find = self._replica.log.rows.find
         return [(key, row) for key in keys if (row := find(key)) is not None]
 
@@ -170,7 +173,10 @@ class View:
         return [key for key in self._replica.log.versions_of if key not in hidden]
 
     def _beyond_table(self, start: int, end: int) -> list[str]:
-        """The keys that may exist although the table lacks them, from the place `start` to before `end`."""
+        """The keys that only untrusted entries have written, so that the table lacks them, in a part of the scan order.
+
+        That part has the keys whose `place_of` is from `start` to before `end`.
+        """
         rows = self._rows
         return [key for key in self._untrusted() if start <= place_of(key) < end and key not in rows]
 
@@ -179,7 +185,10 @@ class View:
 
     @property
     def long_reads(self) -> TaskQueue:
-        """The queue of the node's long reads, each of which copies what it reads in its first slice."""
+        """The node's queue of reads that take several slices.
+
+        Each read copies the data that it needs in its first slice.
+        """
         return self._node.tasks.long_reads
 
     @property
@@ -227,7 +236,7 @@ class View:
         return [each.number for each in names.databases if each.number in pending or rows.count_of(each)]
 
     def ttl_count(self) -> int:
-        """How many trusted keys have a TTL."""
+        """How many keys of this database have a TTL, as of the trusted prefix."""
         return self.database.count(self._rows.ttl_count, self._rows.prefix_ttl_counts)
 
     def index_if_small(self) -> None:
@@ -237,7 +246,7 @@ class View:
             self._node.start_index()
 
     def any_key(self) -> str | None:
-        """A key that exists, at random as far as that is cheap."""
+        """An existing key for `RANDOMKEY`, or `None`. For speed, it is chosen from one random page of a scan."""
         cursor, has_wrapped = secrets.randbits(PLACE_BITS), False
         for _ in range(RANDOM_PAGES):
             cursor, keys = self.page(cursor, RANDOM_AMONG, len(self._rows))

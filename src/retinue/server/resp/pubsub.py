@@ -45,9 +45,10 @@ UNREAD_LIMIT_BYTES = 32 << 20
 MESSAGE_OVERHEAD_BYTES = 128
 
 _SENDS_BYTES, _SEND_OVERHEAD_BYTES = 4 << 20, 4 << 10
-"""The bytes that one loop iteration may deliver, and what each send counts beside its message.
+"""The bytes of pub/sub messages that one loop iteration may deliver, and what each send counts beside its message.
 
-Time cannot measure this: the cost comes after the slice, when the connections are flushed.
+The limit is in bytes because a clock cannot measure this work: its cost comes after the delivering slice, when the
+connections are flushed.
 """
 _FEW_SUBSCRIPTIONS = 64
 
@@ -66,7 +67,7 @@ class Subscriptions:
 
     def __init__(self) -> None:
         self.channels: dict[bytes, bool] = {}
-        """The channels, each with whether it needs the leader, as all do but Sentinel's.
+        """The subscribed channels, each with whether it works only on the leader. All do, except those of Sentinel.
 
         `patterns` has the same form.
         """
@@ -92,7 +93,7 @@ class PubSub:
         self._size_bytes = self._wildcard_bytes = self._sent_bytes = 0
         self._tasks = TaskQueue()
         self._undelivered: deque[int] = deque()
-        """The versions of logged messages whose delivery has not ended."""
+        """The versions of the log whose pub/sub messages are still being delivered, or are queued for delivery."""
 
     def start(self, task: Task) -> None:
         """Run a task after all earlier deliveries and changes of subscriptions."""

@@ -96,9 +96,9 @@ class RespServer:
         self.connections: dict[int, RespConnection] = {}
         self.lingering = LingeringSockets(lambda: self.settings.max_connections - len(self.connections))
         self.closed_circuits: deque[bytes] = deque(maxlen=settings.max_connections)
-        """The ids of the last circuits that were closed while their proxy did not read.
+        """The ids of the circuits that were most recently closed while their proxy did not read from the link.
 
-        It learns that if it resumes one.
+        The proxy learns of the close when it tries to resume such a circuit.
         """
         self._keepalives = Keepalives(self.connections)
         self.port = settings.resp_port
@@ -194,7 +194,10 @@ class RespServer:
         return True
 
     def open_circuit(self, connection: RespConnection, circuit_id: bytes, number: int) -> None:
-        """Give the socket of a connection that has ended to the link of a circuit, and reply."""
+        """Turn a connection that has sent `PROXY OPEN` into a link of a circuit, and reply `OK`.
+
+        A new `CircuitConnection` takes over the socket of `connection`, which has ended.
+        """
         link = CircuitConnection(self, connection.id, circuit_id, number)
         link.transport, link.address = connection.transport, connection.address
         link.local_address = connection.local_address

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from retinue.server.resp.execution.transactions import TransactionState
 
 Origin = tuple["CommandSpec", list[bytes], "TransactionState", float]
-"""A command, its arguments, its client's transaction, and when it started."""
+"""What the slow log needs of a request: its command, its arguments, its client's transaction, and its start time."""
 
 LARGE_WRITE_BYTES = 512 << 10
 """The size above which a write's whole time counts, since its work is mostly to encode, send and save its entry.
@@ -32,16 +32,22 @@ Each key counts as `ITEM_BYTES`.
 """
 
 UNTIL_REPLY = math.inf
-"""The `work_s` of a large write, which means that all time until its reply counts."""
+"""A value of `work_s` that makes the slow log count all time until the command's reply. Large writes get it."""
 
 FAST_PATH_S = 0.001
-"""The threshold of the slow log below which the fast paths are closed. They read no clock, and take far less time."""
+"""If the slow log's threshold is below this time, the fast paths are turned off, so that all commands are timed.
+
+The fast paths read no clock, and take far less time than this.
+"""
 
 SHOWN_ARGUMENTS, SHOWN_BYTES = 32, 128
 REDACTED = b"(redacted)"
 
 _LONGEST_TOKEN_BYTES = 64
-"""The longest token that is searched for. A token of the cluster is recognized without its dot and version."""
+"""The length of the longest token that the slow log looks for in arguments, in order to redact it.
+
+A cluster-wide token is recognized without the dot and the version at its end.
+"""
 
 
 class _Entry(msgspec.Struct, array_like=True):
@@ -125,7 +131,10 @@ def _shows_token(word: bytes, client: ClientState) -> bool:
 
 
 def _shortened(words: list[bytes], count: int, has_token: list[bool]) -> bytes:
-    """Encode the first words of a request that has `count`, shortened as Valkey does, and with tokens redacted."""
+    """Encode the first words of a request for the slow log: shortened as Valkey does, and with tokens redacted.
+
+    `count` is the number of words in the whole request.
+    """
     shown = []
     for word, is_secret in zip(words, has_token, strict=True):
         if is_secret:

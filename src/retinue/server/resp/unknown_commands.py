@@ -40,7 +40,10 @@ def record_refused(client: ClientState, name: str, kind: str) -> None:
 
 
 def _shown(client: ClientState, word: bytes) -> str:
-    """A word in upper case, safe for terminals and markup. No command of Redis is as long as a generated secret."""
+    """A word of an unknown command as it is logged: in upper case, and safe for terminals and markup.
+
+    A token is redacted. So is any word as long as a generated secret, because no command of Redis is that long.
+    """
     if len(word) >= MIN_SECRET_BYTES or client.server.token_name(word):
         return "(redacted)"
     return _ESCAPED.sub(lambda byte: b"\\x%02x" % ord(byte[0]), word.upper()).decode() or "(empty)"

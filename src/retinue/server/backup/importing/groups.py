@@ -30,7 +30,10 @@ Info = dict[bytes, Any]
 """A reply of `XINFO`. Redis 6 has no counters in it, and Redis 7.0 no `inactive`."""
 
 RELEASED = b"released"
-"""The owner of the released entries of a group that has no consumer."""
+"""The name of the consumer that an import creates if a group has released entries, but no consumer to own them.
+
+A released entry is one that `XNACK` has left pending without an owner.
+"""
 
 
 def info_of(reply: list[Any]) -> Info:

@@ -1,6 +1,7 @@
-"""One pass over the keys of the source, in pipelines whose replies stay small on both sides.
+"""Reading all keys of the Redis server that is imported, once.
 
-The size of a string is read first. That of a collection is estimated from the pipeline before, which is a fair sample,
+The keys are read in pipelines, which are sized so that their replies stay small on the server and in this process. The
+size of a string is read first. That of a collection is estimated from the previous pipeline, which is a fair sample,
 because `SCAN` returns the keys in the order of their hashes.
 """
 

@@ -18,7 +18,7 @@ class Obstacle(NamedTuple):
 
     reason: str
     loss: str = ""
-    """What happens to such keys if they are imported anyway. If this is empty, they are left out."""
+    """What happens to keys with this obstacle if they are imported anyway; empty if such keys are left out."""
 
 
 FIELD_TTLS = Obstacle("Hashes with TTLs on fields", "keep those fields, which then never expire")
@@ -49,7 +49,7 @@ def listing(keys: Sequence[str]) -> str:
 
 
 class Obstacles:
-    """The keys that have an obstacle, each with its database."""
+    """The keys of the imported server that a cluster cannot take as they are, by `Obstacle`, with their databases."""
 
     def __init__(self) -> None:
         self._keys: defaultdict[Obstacle, set[tuple[int, bytes]]] = defaultdict(set)

@@ -34,7 +34,7 @@ def guess_entry(records: Iterable[Record]) -> Entry | None:
 
 
 def guess_slice(record: Record) -> Record | None:
-    """A damaged row of a checkpoint with its text corrected, if that is possible."""
+    """Correct a damaged row of a checkpoint by a guess at its text, so that its checksum fits; `None` if none does."""
     *numbers, state, checksum = record
     with suppress(*_MALFORMED):
         guess = [*numbers, _corrected(state, slice_checksum(state, *numbers) ^ checksum), checksum]

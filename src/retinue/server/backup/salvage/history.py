@@ -80,7 +80,10 @@ class ReplayPlan:
         return [entry for entry in prefix if entry.version > start] + merged
 
     def _recorded_end(self) -> int | None:
-        """The last version according to the watermark, unless that is stale, or else to a clean shutdown."""
+        """The version at which the store's log ended, according to the store's own records; `None` if they do not tell.
+
+        The sources are the watermark file, unless that is stale, and the number of entries at a clean shutdown.
+        """
         remains, hard = self._remains, self.hard
         in_database = [at for at, entry in remains.database_entries.items() if self._log.get(at) is entry]
         reached = max([remains.database_state.trusted if remains.database_state else 0, *in_database])
@@ -91,7 +94,11 @@ class ReplayPlan:
         return end
 
     def _replaceable(self) -> set[int]:
-        """The versions whose entry is older than the epoch that trusted them, if no checksum chain confirms it."""
+        """The versions whose surviving entry may have been replaced by a later leader.
+
+        Such an entry is from an earlier epoch than the one in which the node trusted its version, and no checksum chain
+        confirms it.
+        """
         remains, versions = self._remains, list(self._log)
         states = sorted(remains.states, key=lambda hard: (hard.trusted, hard.promised)) or [self.hard]
         epoch = max([self.hard.promised, *remains.epochs])

@@ -56,7 +56,7 @@ class Pages:
         self._commits.append(_size(wal))
         self._newest_commit = next(iter(generations.values()), 0)
         self._newest_frame = next(iter(ends.values()), 0)
-        """Where the frames since the last reset of the WAL end, even if their last commit is cut off."""
+        """The offset in the WAL at which the frames since its last reset end, even if their last commit is cut off."""
 
     def database_cells(self) -> Iterator[Cell]:
         """The records in the database file. Its first page has only the schema."""
@@ -100,7 +100,10 @@ class Pages:
                     continue
 
     def _payload(self, page: bytes, at: int, size: int, usable: int, commit: int) -> bytes:
-        """The bytes of a record, with those on overflow pages as they were at `commit`."""
+        """The bytes of the record that begins at offset `at` of `page`, including those on its overflow pages.
+
+        The overflow pages are read as they were when the WAL ended at the offset `commit`.
+        """
         most = usable - 35 if page[0] == _TABLE_LEAF else (usable - 12) * 64 // 255 - 23
         if size <= most:
             return page[at : at + size]

@@ -138,7 +138,10 @@ def _deleted_ghosts(entries: Iterable[Entry], mark: Watermark, pages: Pages) -> 
 
 
 def _untrusted_epochs(mark: Watermark, pages: Pages) -> dict[int, int] | None:
-    """The epoch of each untrusted version on the current pages; `None` if these pages disagree with the watermark."""
+    """The epoch of each entry above the trusted prefix, by version, as the newest images of the pages have it.
+
+    It is `None` if those pages disagree with the watermark file.
+    """
     epochs: dict[int, int] = {}
     manifest = None
     for readings in pages.current_cells():

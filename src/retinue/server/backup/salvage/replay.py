@@ -41,7 +41,7 @@ class Replay:
         self.in_doubt: set[str] = set()
         """The keys that may be wrong, including missing ones whose names are known."""
         self.may_lack_keys = False
-        """Whether further keys may be missing."""
+        """Whether keys may be missing whose names are unknown, and which `in_doubt` therefore cannot list."""
         self.rewound: list[tuple[str, Cursor]] = []
         """The groups that were set back to the start of their stream, each with its key and its earlier cursor."""
         self._with_guesses = with_guesses
@@ -102,7 +102,7 @@ class Replay:
             self._keep_only(keys)
 
     def _has(self, key: str, version: int) -> bool:
-        """Whether the row of a key is certain, and includes the write of this version."""
+        """Whether the row rebuilt so far for `key` is not in doubt, and already includes the write of `version`."""
         return key in self.rows and self.rows[key].version >= version and key not in self.in_doubt
 
     def _write(self, key: str, row: Row) -> None:
@@ -113,7 +113,10 @@ class Replay:
 
 
 def _chunks(checkpoint: Checkpoint) -> Iterator[_Chunk]:
-    """A checkpoint's rows in order. Only a slice's last collection can continue, as the first row of the next slice."""
+    """Yield the rows of a checkpoint in order, each with whether it borders on a lost slice.
+
+    Only the last collection of a slice can continue in the next slice, where it is the first row.
+    """
     for place, part in zip(checkpoint.slices, slices_of(checkpoint.slices.values(), 0), strict=True):
         follows_loss = place > 0 and place - 1 not in checkpoint.slices
         precedes_loss = place + 1 != checkpoint.count and place + 1 not in checkpoint.slices
@@ -123,7 +126,7 @@ def _chunks(checkpoint: Checkpoint) -> Iterator[_Chunk]:
 
 
 def _is_remnant(row: Row | None) -> bool:
-    """Whether too little is left of a collection for it to exist."""
+    """Whether a row is a collection of which too little is left: no element at all, or a stream without its last id."""
     if not isinstance(row, CollectionRow):
         return False
     return not row.collection.count or (row.encoding == STREAM and LAST_ID not in dict(row.collection.elements()))

@@ -33,7 +33,10 @@ from retinue.server.backup.saving import GZIP_LEVEL
 _CHUNK_ROWS = 4096
 
 DATABASES_FORMAT = 7
-"""The store format that releases up to 0.26 switched to when the databases flag was set."""
+"""The number of the store format to which releases up to 0.26 switched when the databases flag was set.
+
+That flag of the configuration allows keys in databases other than 0.
+"""
 
 
 class RewoundGroup(msgspec.Struct, frozen=True):
@@ -106,9 +109,10 @@ def _read(data_dir: Path) -> Remains:
 
 
 def _mark(remains: Remains, history: ReplayPlan, replay: Replay) -> str | None:
-    """The cluster's mark, which begins the stored names of keys in other databases; `None` if it has none.
+    """The cluster's mark: the random prefix of the stored names of keys outside database 0; `None` if it has none.
 
-    The mark is the value of the databases flag. If that flag may be lost, the mark is inferred from the names.
+    The mark is the value of the configuration's databases flag. If that flag may be lost, the mark is inferred from the
+    names.
     """
     saved = history.hard.configuration
     entries = [each for each in history.entries if each.kind == Kind.CONFIG and each.version not in history.guessed]

@@ -33,7 +33,7 @@ SLICE_BYTES = 16 << 10
 """The approximate number of bytes that a task adds to a reply in one slice."""
 
 ENCODING_BYTES = 6
-"""The bytes that a removed element takes in the log, beside its field."""
+"""The bytes that the log needs to encode the removal of one element, in addition to the element's field name."""
 
 _REMOVALS_PER_S = 50_000
 """The elements that a slow machine removes in a second."""
@@ -115,7 +115,10 @@ def answer(client: ClientState, task: ReplyTask, again: Callable[[], bytes | Rep
 
 
 def read_later(view: View, begin: Callable[[], bytes | ReplyTask]) -> ReplyTask:
-    """A task for a read whose reply is already deferred. Only if the read is long does it wait for other long reads."""
+    """A task that runs the read `begin` for a command whose reply is already deferred.
+
+    A read that ends within one slice returns at once. A longer one waits for the node's other long reads.
+    """
     task = _begun(view, begin)
     try:
         next(task)
@@ -173,7 +176,7 @@ def is_first_of(raw: bytes, words: tuple[str, str]) -> bool:
 
 
 def wrong_arity(arguments: list[bytes]) -> CommandError:
-    """The error for a number of arguments that the command table cannot rule out."""
+    """The error for a wrong number of arguments, for the cases that the arity in the command table does not catch."""
     return CommandError(f"ERR wrong number of arguments for '{arguments[0].lower().decode()}' command")
 
 
@@ -189,7 +192,7 @@ class MultiPop(NamedTuple):
 
     keys: list[bytes]
     is_left: bool
-    """Whether the command pops at the start: LEFT or MIN."""
+    """Whether the command pops the first elements (LEFT or MIN) rather than the last (RIGHT or MAX)."""
     most: int
 
 
@@ -237,7 +240,10 @@ def bulk_or_null(protocol: int, value: bytes | None) -> bytes:
 
 
 def pair_listing(client: ClientState, count: int, pairs: Iterable[tuple[bytes, bytes]]) -> ReplyTask:
-    """An array of fields, each with an encoded reply: of pairs in RESP3, and flat in RESP2."""
+    """A task that builds the array of `count` fields, each followed by its value, which is already encoded.
+
+    In RESP3 it is an array of pairs, and in RESP2 a flat array.
+    """
     form = b"*2\r\n$%d\r\n%b\r\n%b" if client.protocol == 3 else b"$%d\r\n%b\r\n%b"
     head = array_head(count if client.protocol == 3 else 2 * count)
     return listing(client.view, head, (form % (len(field), field, reply) for field, reply in pairs))

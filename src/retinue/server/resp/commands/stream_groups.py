@@ -193,7 +193,10 @@ class _Delivery:
         )
 
     def note_consumer(self, *, is_active: bool) -> None:
-        """Record in the store that the consumer was seen, if it has got entries. `is_active`: they became its own."""
+        """If the consumer has got entries, store the present time as the time when it was last seen.
+
+        With `is_active`, the entries became its own pending entries, so its time of last activity is stored too.
+        """
         if all(words is None for _, words in self.entries):
             return
         if is_active:
@@ -202,11 +205,11 @@ class _Delivery:
             self.group.put(consumer._replace(seen_ms=self.now_ms))
 
     def is_idle(self, pending: PendingEntry, min_idle_ms: int) -> bool:
-        """Whether the entry may be claimed."""
+        """Whether a pending entry was last delivered at least `min_idle_ms` ago, so that it may be claimed."""
         return idle_ms(self.now_ms, pending.delivered_ms) >= min_idle_ms
 
     def reply(self, *, has_words: bool = True) -> bytes:
-        """The array of the entries, or of their ids. Raises `StepTooLarge`."""
+        """The reply with the delivered entries; without `has_words`, with only their ids. Raises `StepTooLarge`."""
         if has_words:  # Not `Draft.take`, which lifts limits for a job's return: an entry stays in its stream.
             self._draft.taken += [words for _, words in self.entries if words is not None]
         parts = self._parts() if has_words else (bulk(id_text(id_)) for id_, _ in self.entries)

@@ -99,7 +99,10 @@ def counted_keys(at: int) -> KeyFinder:
 COMMANDS: dict[bytes, CommandSpec] = {}
 SUBCOMMANDS: dict[str, dict[bytes, CommandSpec]] = {}
 FAST_COMMANDS: dict[bytes, CommandSpec] = {}
-"""The commands for the fast path of `find`, in both cases of their names: those without subcommands or `may_write`."""
+"""The commands that `find` can look up in one step, by their lower-case and upper-case names.
+
+These are the commands that have neither subcommands nor `may_write`.
+"""
 
 
 def command(

@@ -1,6 +1,6 @@
 """`CircuitConnection`: the leader's connection from `retinue proxy`, which is one link of a client's circuit.
 
-Its requests take the general route, and `leader_end.py` has its rules.
+Its requests take the general route through `dispatch.py`. `leader_end.py` has the rules of rounds and resumption.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ log = logging.getLogger(__name__)
 class _CountedRequests(RequestBuffer):
     __slots__ = ("parsed",)
     parsed: int
-    """How many requests have joined the backlog."""
+    """How many requests of this link have been parsed so far, whether or not they have started."""
 
     def parse(self, size_bytes: int) -> None:
         before = len(self.backlog)
@@ -114,14 +114,17 @@ class CircuitConnection(RespConnection):
             self.schedule_flush()
 
     def add_reads(self, payload: bytes) -> None:
-        """Run reads that take no position. As on a direct connection, a lone `GET` takes its fast path."""
+        """Run the reads of a `Reads` frame, which the proxy sends outside any round.
+
+        As on a direct connection, a lone `GET` takes its fast path.
+        """
         if not (self.closing or self.write_paused) and (key := lone_get(payload)) is not None and try_get(self, key):
             self.requests.parsed += 1
         else:
             self.add_input(payload)
 
     def go_on(self) -> None:
-        """Start the requests that have waited for the proxy's acknowledgement."""
+        """Continue a paused round: start the requests that waited until the proxy acknowledged the earlier replies."""
         self.schedule_flush()
 
     def _pause_reading(self) -> None:
@@ -129,7 +132,11 @@ class CircuitConnection(RespConnection):
             super()._pause_reading()
 
     def resume_reading(self) -> None:
-        """Resume reading. A paused round is read to its end in any case, because the acknowledgement follows it."""
+        """Resume reading from the proxy.
+
+        While a round is paused for an `Acknowledge` frame, reading resumes in any case: that frame follows the rest of
+        the round.
+        """
         if not self.proxied.is_paused:
             super().resume_reading()
         elif not self.transport.is_closing():
@@ -141,11 +148,11 @@ class CircuitConnection(RespConnection):
         super().eof_received()
 
     def defer(self) -> Fill:
-        """Reserve the place of a reply."""
+        """Reserve the next place in the order of replies, and return the function that sets that reply later."""
         return self.defer_reply().fill
 
     def refusal(self, result: Result) -> bytes:
-        """The reply to a write that is refused."""
+        """The error reply to a write that was refused with this result."""
         return refusal(self.node, result)
 
     # --- the client's state ---
@@ -200,7 +207,10 @@ class CircuitConnection(RespConnection):
             self.proxied.fence(partial(self._resumed, slot))
 
     def _resumed(self, slot: Slot, missed: bytes) -> None:
-        """Send the missed messages of a resumed circuit, and let `WAIT` cover the writes of its earlier links."""
+        """Finish resuming a circuit: send the pub/sub messages that it has missed.
+
+        A later `WAIT` then also covers the writes of the circuit's earlier links.
+        """
         slot.fill(missed, self.node.cluster.trusted)
 
     # --- messages ---
@@ -211,7 +221,7 @@ class CircuitConnection(RespConnection):
         return self.server.pubsub.cursor
 
     def after_deliveries(self, task: Task) -> None:
-        """Run a task after the deliveries of messages that have begun."""
+        """Run a task once all deliveries of pub/sub messages that have already begun are finished."""
         self.server.pubsub.start(task)
 
     def missed(
@@ -236,7 +246,11 @@ class CircuitConnection(RespConnection):
         super().send_push(frames.frame(frames.Notice(), message))
 
     def note_progress(self) -> None:
-        """Once a second: show the proxy that the link works, and keep the cursor of a waiting client fresh."""
+        """Called once a second: show the proxy that the link works.
+
+        For a client that waits, also send an empty `Replies` frame, which keeps the proxy's `cursor` fresh: the version
+        up to which the client has got its pub/sub messages.
+        """
         super().note_progress()
         if self.proxied.circuit.is_live and not self.write_paused and (self.has_request or self.subscriptions):
             self.send_push(b"")
@@ -244,7 +258,7 @@ class CircuitConnection(RespConnection):
                 self.write(b"")
 
     def flush(self) -> None:
-        """Send the replies that are ready. The reply to a `GET` on the fast path needs a frame too."""
+        """Send the replies that are ready to the proxy, in a frame. That includes the reply to a fast-path `GET`."""
         if self.state is LONE_GET:
             self.state = QUEUED
             self.proxied.flush()
@@ -304,7 +318,11 @@ class CircuitConnection(RespConnection):
         self.proxied.close("the node has closed it, for CLIENT KILL or at a limit: see its log")
 
     def send_last_frame(self, data: bytes, *, has_replies: bool) -> None:
-        """Close after this frame. A proxy that does not read learns of the end when it tries to resume the circuit."""
+        """Send the frame `data`, and close the link.
+
+        If the proxy does not read, a frame without replies is dropped. The proxy then learns that the circuit has ended
+        when it tries to resume it.
+        """
         self.closing = True
         if self.write_paused and not has_replies:
             self.server.closed_circuits.append(self.proxied.circuit.id)

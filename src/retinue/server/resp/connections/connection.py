@@ -87,19 +87,22 @@ class RespConnection(ClientState, asyncio.Protocol):
         self.proxied: LeaderEnd | None = None
         """The leader's end of the circuit, if this connection is a link from a proxy."""
         self.unchecked_bytes = 0
-        """The size up to which a write may take a fast path: it cannot be refused for its size or for the role."""
+        """The largest write request of this client that may take a fast path; 0 if none may.
+
+        Up to this size, a write cannot be refused for its size or for the client's role.
+        """
         self.on_set = MethodType(fast_path.finish_set, self)  # One callback serves all lone SETs.
         self.follower_wait: FollowerWait | None = None
         """The client's `WAIT` or `WAITAOF`, while it is blocked in one."""
         self.blocked: BlockedCommand | BlockedRead | None = None
         """The client's pop or read of streams, while it is blocked in one."""
         self.read_wait: ReadWait | None = None
-        """The backlog's wait for the read lease, once one of its reads has needed that."""
+        """The wait of this connection's parsed requests for the leader's lease; `None` until a read has to wait."""
 
         self.slots: deque[Slot] = deque()
         """Replies that are pending, or wait behind a pending one, in request order."""
         self.has_barrier = False
-        """Whether no command may start until `slots` is empty; see `add_slot`."""
+        """Whether no further command may start until all pending replies (`slots`) are ready; see `add_slot`."""
         self.out: list[bytes] = []
         """The output buffer: replies to send at the next flush."""
         self.out_bytes = 0
@@ -110,7 +113,10 @@ class RespConnection(ClientState, asyncio.Protocol):
         self.is_waiting = False
         """Whether the connection is in a queue of the scheduler."""
         self.turns_in_flight: deque[tuple[Slot, int]] = deque()
-        """For the scheduler: the last slot and the items of each turn whose writes are in the window."""
+        """For each turn whose writes the scheduler counts as in flight: its last pending reply, and its work in items.
+
+        `node/work.py` defines the item.
+        """
         self.read_paused_at_s: float | None = None
         """When reading was paused, or the client last consumed replies since; `None` while reading."""
         self.write_paused = False
@@ -246,7 +252,10 @@ class RespConnection(ClientState, asyncio.Protocol):
         return raw is not None and raw.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0
 
     def _pause_reading(self) -> None:
-        """Start the idle timeout, and read no more, unless the client may be sending a long pipeline (`Spools`)."""
+        """Stop reading from the client, and start the idle timeout.
+
+        Reading goes on, into `Spools`, if the client may be sending a long pipeline before it reads any reply.
+        """
         if self.transport.is_closing():
             return
         if self.read_paused_at_s is None:
@@ -267,9 +276,10 @@ class RespConnection(ClientState, asyncio.Protocol):
     # --- deferred replies ---
 
     def add_slot(self, slot: Slot, *, is_barrier: bool) -> None:
-        """Reserve the place of a reply. With `is_barrier`, no later command starts until all pending replies are ready.
+        """Reserve the next place in the order of replies for `slot`.
 
-        A command is a barrier if the lane cannot keep later commands behind it.
+        With `is_barrier`, no later command starts until all pending replies are ready. That is needed for a command
+        which later ones could overtake, because the lane cannot keep them behind it.
         """
         self.slots.append(slot)
         self.has_barrier = is_barrier
@@ -354,7 +364,7 @@ class RespConnection(ClientState, asyncio.Protocol):
             self.server.schedule_flush(self)
 
     def reply_now(self, reply: bytes, version: int) -> None:
-        """Send the reply to a lone write, without a flush."""
+        """Send the reply to a write that is the connection's only request, at once instead of at the next flush."""
         self.state = IDLE
         self.slots.pop()
         self.reply_budget.held_bytes = 0

@@ -38,14 +38,21 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 CHUNK_END = 16
-"""The number of parsed requests below which a read assumes that the unparsed input has a write."""
+"""The number of parsed requests below which a read in a pipeline assumes that the unparsed input has a write.
+
+This matters because a read joins the lane only if a write follows it.
+"""
 
 _NEED_NO_STATE = ("ping", "echo")
-"""The commands whose replies depend on no write. They start behind pending writes, and a circuit records nothing."""
+"""The commands whose replies depend on no write.
+
+They may start while earlier writes of their connection are pending, and a circuit need not record their replies.
+"""
 _PUSHES = frozenset((b"lpush", b"rpush", b"lpushx", b"rpushx", b"zadd", b"sadd", b"xadd", b"publish"))
 """The commands that add jobs or messages. Outside a transaction, their arguments are held to `value_limit_bytes`.
 
-They come from producers, who get no allowance for a worker's envelope (`StepLimits.returnable_bytes`).
+A worker that puts a job back may exceed that limit, because it wraps the job in data of its own
+(`StepLimits.returnable_bytes`). These commands come from producers, who get no such allowance.
 """
 
 
@@ -161,7 +168,10 @@ def _is_gated(connection: RespConnection, command: CommandSpec) -> bool:
 
 
 def _may_read(connection: RespConnection) -> bool:
-    """Whether the visible state is durable, and the turn is not over. If not, the scheduler gives another turn."""
+    """Whether a read may run now: all that it could see is durable, and the connection's turn has time left.
+
+    If not, the connection is queued in the scheduler for another turn.
+    """
     if connection.node.is_syncing():
         connection.scheduler.wait_for_disk(connection)
         return False
@@ -213,7 +223,10 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
 
 
 def _admit_write(connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> bool:
-    """Take a write's share of the window and of the reply budget; false if it must wait. Raises `CommandError`."""
+    """Count a write against the limits on writes in flight and on the memory of its connection's pending replies.
+
+    Returns false if the write must wait. Raises `CommandError`.
+    """
     scheduler, budget, transaction = connection.scheduler, connection.reply_budget, connection.transaction
     reply_bytes = write_estimate(connection, command, arguments)
     if not scheduler.in_turn:
@@ -290,7 +303,10 @@ def _submit(connection: RespConnection, work: Work) -> None:
 
 
 def _unless_recorded(connection: RespConnection, proxied: LeaderEnd, work: Work) -> Work:
-    """The work to submit for a write of a circuit; `None` if it has run on an earlier link, and has that reply."""
+    """The work to submit for a write that has come through a proxy's circuit.
+
+    If the write has already run on an earlier link, this sends its recorded reply instead, and returns `None`.
+    """
     if (reply := proxied.replay()) is not None:
         if isinstance(work, TransactionState):
             work.repeat_client_commands(connection, reply)
@@ -310,6 +326,6 @@ def _unless_recorded(connection: RespConnection, proxied: LeaderEnd, work: Work)
 
 
 def _finish_flush(slot: Slot, result: Result) -> None:
-    """Reply to FLUSHALL or FLUSHDB, and save the scripts again: as in Redis, they outlast a flush."""
+    """Reply to FLUSHALL or FLUSHDB, and replicate the cached Lua scripts again: as in Redis, they outlast a flush."""
     slot.resolve(result)
     slot.connection.server.scripts.replicate()

@@ -73,7 +73,10 @@ def receive(connection: RespConnection, data: bytes) -> None:
 
 
 def finish_set(connection: RespConnection, result: Result) -> None:
-    """Reply to the `SET` that `receive` has started: at once, if it is committed and still alone."""
+    """Reply to a `SET` that `receive` has started on the fast path.
+
+    The reply is sent at once if the write is committed and is still the connection's only request.
+    """
     if result.outcome is _COMMITTED and connection.state is LONE_SET:
         connection.state = IDLE
         connection.written_version = result.version  # All earlier writes completed before this one started.
@@ -210,9 +213,9 @@ def _is_small(digits: bytes) -> bool:
 
 
 class FastIncrement(ReadModifyWriteCommand):
-    """An `INCR` or `INCRBY` on the fast path, as an `Update` of the executor.
+    """An `INCR` or `INCRBY` on the fast path, where the executor only calls `update` with the current value.
 
-    If `update` declines the current value, it runs as the ordinary command.
+    So it is an `Update` of the executor. If `update` returns `None`, it runs as an ordinary read-modify-write command.
     """
 
     __slots__ = ("_amount", "_arguments", "key")
@@ -235,14 +238,14 @@ class FastIncrement(ReadModifyWriteCommand):
         return number
 
     def finish(self, result: Result) -> None:
-        """Reply: at once, if the command is committed without an error, and still alone."""
+        """Send the reply: at once, if the increment is committed without an error, and no other request has come."""
         if result.outcome is _COMMITTED and self.connection.state is LONE_WRITE and self.commit_reply[0] != ERROR_BYTE:
             self.connection.reply_now(self.commit_reply, result.version)
         else:
             self.resolve(result, self.commit_reply)
 
     def run(self, state: State) -> Writes:
-        """Run as the ordinary command."""
+        """Run the increment without the fast path, as an ordinary read-modify-write command."""
         work = incr(self.connection, self._arguments)
         assert isinstance(work, ReadModifyWrite)
         self._modify, self._needs_string = work.modify, True
@@ -250,7 +253,7 @@ class FastIncrement(ReadModifyWriteCommand):
 
 
 def increment_of(connection: RespConnection, arguments: list[bytes]) -> FastIncrement | None:
-    """The command of an `INCR` or `INCRBY`, if it has a short ASCII key and adds a small natural number."""
+    """The fast-path form of an `INCR` or `INCRBY`, if it adds a small natural number to a short ASCII key."""
     if not 0 < len(key := arguments[1]) < _SHORT_BYTES or not key.isascii() or key[0] == MARK_BYTE:
         return None
     if len(arguments) == 2:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class IdleConnection:
-    """The socket of an idle client, with its state, on the way from a server that stops to the next one."""
+    """The socket and the state of an idle client, which a stopping Redis server hands to its replacement."""
 
     socket: socket.socket
     tls: TlsLayer | None

@@ -73,7 +73,10 @@ def _skips_pushes(connection: RespConnection) -> bool:
 
 
 def _expects_reply(connection: RespConnection, now_s: float) -> bool:
-    """Whether the client would have its reply by now if the node were not in a long step."""
+    """Whether a client is due a reply, which only a long step of the node may be holding up.
+
+    Such a client would have its reply by now if the node were not in that step.
+    """
     if connection.transport.is_closing() or connection.write_paused:
         return False
     if connection.follower_wait is not None:

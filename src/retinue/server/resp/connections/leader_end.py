@@ -70,7 +70,7 @@ class PortableState(msgspec.Struct, array_like=True):
 
 
 class RequestRunner(CircuitLink, Protocol):
-    """The Redis connection that runs the requests of a link."""
+    """The Redis connection that runs the requests of a proxy's link, as `LeaderEnd` uses it."""
 
     subscriptions: Subscriptions
     closing: bool
@@ -108,22 +108,28 @@ class RequestRunner(CircuitLink, Protocol):
         """Set the state that the client had on another link. Raises `ValueError`."""
 
     def add_input(self, chunk: bytes) -> None:
-        """Run these requests. Once all have their replies, a link that resumes must call `LeaderEnd.fence`."""
+        """Run the requests in this input.
+
+        If they are those of a `Resume` frame, call `LeaderEnd.fence` once all have their replies.
+        """
 
     def add_reads(self, payload: bytes) -> None:
-        """Run the whole payload of a `Reads` frame: reads that take no position."""
+        """Run the whole payload of a `Reads` frame: reads outside any round, which get no number in the circuit."""
 
     def go_on(self) -> None:
-        """Start the requests that have waited for the proxy's acknowledgement."""
+        """Continue a paused round: start the requests that waited until the proxy acknowledged the earlier replies."""
 
     def end_input(self) -> None:
         """Let no command block from now on."""
 
     def defer(self) -> Fill:
-        """Reserve the place of a reply, for which later requests wait."""
+        """Reserve the next place in the order of replies, and return the function that sets that reply.
+
+        Later requests wait until it is set.
+        """
 
     def after_deliveries(self, task: Task) -> None:
-        """Run a task after the deliveries of messages that have begun."""
+        """Run a task once all deliveries of pub/sub messages that have already begun are finished."""
 
     def missed(
         self, after: int, channels: Container[bytes], patterns: Iterable[bytes]
@@ -137,14 +143,17 @@ class RequestRunner(CircuitLink, Protocol):
         """Empty the output buffer."""
 
     def send_frame(self, data: bytes) -> None:
-        """Send a frame."""
+        """Send an encoded frame to the proxy."""
 
     def send_last_frame(self, data: bytes, *, has_replies: bool) -> None:
         """Send a frame, and close the connection."""
 
 
 class LeaderEnd:
-    """The rounds and positions of one link, and the reasons for which it closes its circuit."""
+    """The leader's side of the protocol on one link from a proxy.
+
+    It handles the link's rounds, numbers their requests by position, and decides when the circuit must be closed.
+    """
 
     def __init__(self, connection: RequestRunner, circuits: Circuits, circuit_id: bytes, number: int) -> None:
         # The connection owns this object, and should be freed without the garbage collector.
@@ -154,26 +163,35 @@ class LeaderEnd:
         self.lane = Lane(circuit=self.circuit)
         self.round = Round(0)
         self.resume: Resume | None = None
-        """The `Resume` frame, until the circuit has resumed. Output is dropped until then."""
+        """The `Resume` frame with which this link began, while the circuit is being resumed; otherwise `None`.
+
+        Output is dropped during that time.
+        """
         self.is_receiving = False
         """Whether a frame has arrived in part."""
         self.retry_as: list[bytes] | None = None
         """What the proxy should send instead of the blocked request, if it has to send that again."""
         self.is_paused = self._must_report_pause = False
         self._paused_bytes = 0
-        """The bytes of input that have arrived since the pause began."""
+        """The bytes of input that have arrived since the round was paused to wait for the proxy's `Acknowledge`."""
         self._has_unrecorded_reply = False
         self._frames = frames.ProxyFrameReader(frames.TO_LEADER, HEADER_LIMIT_BYTES)
         self._offset = 0
         """The difference between a request's position and its number on this connection."""
         self._next_read: int | None = None
-        """From a `Reads` frame until the next round: the number, on this link, of the next request to answer."""
+        """While this link serves `Reads` frames, the number of its requests that have their replies; otherwise `None`.
+
+        It is set by a `Reads` frame, and cleared by the next round.
+        """
         self._cursor = 0
         """The version of the last pub/sub message that this link has got."""
         self._reported_state = connection.portable_state()
         self._subscription_changes: dict[bytes, bool] = {}
         self._left_at: dict[bytes, int] = {}
-        """The cursor at the end of each subscription that a delayed round has ended."""
+        """For each subscription that the current round has ended, the version up to which it got its messages.
+
+        This is kept only in a round that a failover has delayed, in case the client subscribes to the same name again.
+        """
 
     @property
     def position(self) -> int:
@@ -263,13 +281,17 @@ class LeaderEnd:
         return is_newest
 
     def note_unrecorded(self) -> None:
-        """Note that a request runs outside the lane, so that the circuit's record lacks its reply."""
+        """Note that a request runs outside the lane, so that its reply is not stored.
+
+        A later link could not repeat that reply from the circuit's record, which has only the replies of the lane.
+        """
         self._has_unrecorded_reply = True
 
     def pauses_write(self) -> bool:
         """Whether the next write must wait until the proxy has acknowledged the replies so far; if so, pause the round.
 
-        It must wait after a reply that is not in the record, and when the record is full.
+        The circuit's record stores unacknowledged replies for a later link. The write must wait after a reply that is
+        not in that record, and when the record is full.
         """
         is_due = self._has_unrecorded_reply or (self.circuit.is_record_full and not self._connection.slots)
         if is_due and not self.is_paused:
@@ -279,7 +301,7 @@ class LeaderEnd:
 
     @property
     def is_recorded(self) -> bool:
-        """Whether the next request has run on an earlier link, and has its reply in the record."""
+        """Whether the next request has already run on an earlier link, and the cluster has stored its reply."""
         return self.position in self.circuit.unreplayed
 
     def replay(self) -> bytes | None:
@@ -298,13 +320,20 @@ class LeaderEnd:
     # --- subscriptions ---
 
     def takes_messages(self, version: int) -> bool:
-        """Whether this link gets the messages of a version now. While it resumes, it gets them from the log instead."""
+        """Whether to send the pub/sub messages of `version` on this link now; if so, note that it has got them.
+
+        While the link resumes its circuit, it gets them from the log instead.
+        """
         if self.resume is None:
             self._cursor = version or self._cursor
         return self.resume is None
 
     def subscribed(self, names: Collection[bytes], is_pattern: bool) -> ReplyTask:
-        """Note new subscriptions. Returns their messages since the request arrived, if a failover has delayed it."""
+        """A task that notes new subscriptions, and returns the pub/sub messages that they have missed.
+
+        If a failover has delayed the request, these are the messages since it reached the proxy. Otherwise there are
+        none.
+        """
         requests = [_subscription(name, is_pattern) for name in names]
         self._subscription_changes |= dict.fromkeys(requests, True)
         if self.round.held_since is None or self.resume is not None:
@@ -324,9 +353,10 @@ class LeaderEnd:
     # --- resuming ---
 
     def fence(self, fill: Fill) -> None:
-        """Commit the fence of a link that resumes, and then pass the missed messages to `fill`.
+        """Commit the fence of a link that resumes, and then pass the missed pub/sub messages to `fill`.
 
-        Call this once the requests of `Resume` have run. If they have not restored the state, it closes the circuit.
+        Call this once the requests in the `Resume` frame have run. If they have not restored the client's subscriptions
+        and transaction, this closes the circuit.
         """
         connection, reported, resume = self._connection, self._reported_state, self.resume
         assert resume is not None

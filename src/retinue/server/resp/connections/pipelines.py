@@ -49,7 +49,10 @@ def take_turn(connection: RespConnection, ends_s: float) -> None:
 
 
 def _take_chunk(connection: RespConnection, ends_s: float) -> bool:
-    """Take a chunk of the unparsed input: into the backlog, or as a pipeline of SETs. False if it must wait."""
+    """Handle the next chunk of a connection's unparsed input. Returns false if the connection must wait.
+
+    A pipeline of `SET`s starts on its fast path. Other requests are parsed, and join those that wait to start.
+    """
     scheduler, requests, slots = connection.scheduler, connection.requests, connection.slots
     if not slots:
         requests.in_flight_bytes = requests.parser.buffered_bytes

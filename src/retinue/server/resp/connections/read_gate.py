@@ -16,11 +16,14 @@ if TYPE_CHECKING:
 
 
 class ReadWait:
-    """The wait of a connection's backlog until it may read."""
+    """One wait of a connection's parsed requests until the node may serve reads, for example under a new lease."""
 
     def __init__(self, connection: RespConnection) -> None:
         self.last_request = connection.requests.backlog[-1]
-        """The last request that the wait covers. A later one may have arrived too late, and needs another wait."""
+        """The last request that was parsed when the wait began.
+
+        A later one may have arrived too late for the wait to cover it, and needs another wait.
+        """
         self.is_over = False
         self.refusal = ""
         self._task = asyncio.create_task(self._wait(connection))
@@ -35,9 +38,10 @@ class ReadWait:
 
 
 def pass_gate(connection: RespConnection) -> bool:
-    """Whether the next read may be served although `Node.may_read` is false. If not, it gets another turn.
+    """Whether a connection's next read may be served although `Node.may_read` is false, because it has waited.
 
-    Raises `CommandError` if the read is refused. A circuit is cut instead, so that the proxy tries the next leader.
+    If not, the connection gets another turn later. Raises `CommandError` if the read is refused. The link of a circuit
+    is cut instead, so that the proxy tries the next leader.
     """
     node, backlog, wait = connection.node, connection.requests.backlog, connection.read_wait
     if node.exclusion.verdict or node.is_loading:

@@ -16,7 +16,10 @@ if TYPE_CHECKING:
 BUDGET_BYTES = 1 << 20
 
 SMALL_REPLY_BYTES = 1024
-"""The size up to which a reply does not count against the budget. The write window bounds the number of such."""
+"""The size up to which a reply does not count against `BUDGET_BYTES`.
+
+The scheduler's limit on writes in flight bounds the number of such replies.
+"""
 
 TOO_MANY_REPLIES = error(
     "BUSY The pending replies of this connection are too large: nothing was written. Read them, and try again."
@@ -24,7 +27,10 @@ TOO_MANY_REPLIES = error(
 
 
 class ReplyBudget:
-    """The replies of the commands in one connection's lane, since it last had none in flight."""
+    """Counts the expected and the actual bytes of the replies in one connection's lane, against `BUDGET_BYTES`.
+
+    The count restarts whenever the connection has no command in flight.
+    """
 
     __slots__ = ("_expected_bytes", "can_rewind", "held_bytes", "largest_write_bytes")
 
@@ -37,22 +43,26 @@ class ReplyBudget:
         self.can_rewind = False
         """Whether a read or a transaction waits behind other commands, so that the pipeline may be rewound.
 
-        Later writes then wait instead of being refused for overload.
+        A rewind (`rewind.py`) takes commands out of the lane, to start them again later. While this is set, later
+        writes wait instead of being refused for overload.
         """
 
     def has_room_for(self, reply_bytes: int) -> bool:
-        """Whether replies of this size fit beside those that are expected."""
+        """Whether further replies of this size fit into `BUDGET_BYTES`, beside those that are already expected."""
         return self._expected_bytes + reply_bytes < BUDGET_BYTES and self.held_bytes < BUDGET_BYTES
 
     def reserve(self, write_bytes: int, reply_bytes: int) -> None:
-        """Account for a command that is submitted."""
+        """Count the expected reply of a command that joins the lane, and keep the size of the largest write."""
         self._expected_bytes += reply_bytes
         if write_bytes > self.largest_write_bytes:
             self.largest_write_bytes = write_bytes
 
 
 def charge_reply(connection: RespConnection, reply: bytes, message_bytes: int = 0) -> bytes:
-    """Account for a reply and messages that wait for their commit. Returns the reply; nothing if the client is gone."""
+    """Count a reply, and pub/sub messages of `message_bytes`, as memory that a connection holds until the commit.
+
+    Returns the reply, or empty bytes if the client is gone.
+    """
     connection.reply_budget.held_bytes += message_bytes
     if connection.transport.is_closing() and connection.proxied is None:  # A circuit may come back for the reply.
         return b""

@@ -1,7 +1,8 @@
-"""The expected size of a reply in a lane, for `reply_budget.py`.
+"""Estimating the size of a command's reply before the command joins a lane, for `reply_budget.py`.
 
-A reply is expected to be as large as it would be now, or as the largest write in flight, which it may show. For a read
-of a large value, a *trial* run gives the size. A command that must wait for the earlier replies gets `BUDGET_BYTES`.
+A reply is expected to be as large as it would be now, or as the largest write in flight, whose value it may contain. A
+read of a large value is run once beforehand, only to measure its reply: that is a *trial*. A command that must wait for
+the earlier replies gets the estimate `BUDGET_BYTES`.
 """
 
 from collections.abc import Iterable
@@ -28,10 +29,16 @@ if TYPE_CHECKING:
 _GET = frozenset(map(bytes, product(b"Gg", b"Ee", b"Tt")))
 
 _NEEDS_TRIAL = ("eval_ro", "evalsha_ro", "xread", "hrandfield", "srandmember", "zrandmember")
-"""The reads that always get a trial: even on a small value they may take long, block, or repeat its elements."""
+"""The reads whose reply is always measured by a trial run (`_Trial`).
+
+Even on a small value they may take long, block, or repeat its elements.
+"""
 
 _FEW_ARGUMENTS = 32
-"""The most arguments of a read without a trial. A read with more may name one element many times."""
+"""The most arguments of a read whose reply is estimated without a trial run (`_Trial`).
+
+A read with more may name one element many times.
+"""
 
 
 def write_estimate(connection: RespConnection, write: CommandSpec, arguments: list[bytes]) -> int:
@@ -45,8 +52,8 @@ def write_estimate(connection: RespConnection, write: CommandSpec, arguments: li
 def read_estimate(connection: RespConnection, read: CommandSpec, arguments: list[bytes], keys: list[str]) -> int:
     """The expected size of the reply to a read of these keys.
 
-    A trial doubles the work, so the size of small values stands in for it. That is far too much for a reply such as a
-    rank, so it may use up only half of the budget.
+    Measuring it by a trial run doubles the work, so for small values their size serves as the estimate. That is far too
+    much for a reply such as a rank, so this estimate is used only while half of the connection's budget is free.
     """
     budget, rows = connection.reply_budget, connection.view.stored_rows(keys)
     reply_bytes = sum([row.size_bytes for _, row in rows])
@@ -76,9 +83,10 @@ def transaction_estimate(connection: RespConnection) -> int:
 
 
 def _would_delay_expiry(connection: RespConnection, key: str, row: Row) -> bool:
-    """Whether a row expires within the write timeout, and no write around the read uses its key.
+    """Whether a read of `key` in the lane could delay the expiry of its row.
 
-    A read in the lane pins its keys until the commit, and a mere read should not prolong a lock.
+    A key that a command in the lane uses does not expire before the commit, and a mere read should not prolong a lock.
+    The risk exists if the row expires within the write timeout, and no write around the read uses the key.
     """
     view = connection.view
     if row.expires_ms > view.now_ms() + connection.node.settings.write_timeout_ms:
@@ -88,7 +96,7 @@ def _would_delay_expiry(connection: RespConnection, key: str, row: Row) -> bool:
 
 
 def _has_write_of(raw_key: bytes, requests: Iterable[list[bytes]]) -> bool:
-    """Whether a write among these requests names a key, before any of them selects another database."""
+    """Whether a write among these requests names `raw_key`. The search ends at the first `SELECT`."""
     for request in requests:
         if (name := request[0].lower()) == b"select":
             return False
@@ -109,7 +117,7 @@ def _value_bytes(view: View, raw_key: bytes) -> int:
 
 
 class _TrialClock(StepClock):
-    """The clock of a script in a trial, which is over at this CPU time."""
+    """The clock of a script that runs only to measure its reply. It stops the script at the CPU time `ends_cpu_s`."""
 
     def __init__(self, limits: StepLimits, ends_cpu_s: float) -> None:
         super().__init__(limits, on_progress=lambda: None)
@@ -120,12 +128,15 @@ class _TrialClock(StepClock):
 
 
 class _Trial(Draft):
-    """A draft that raises `Aborted` when its read needs more than one slice of a task."""
+    """A draft on which a read runs only to measure its reply.
+
+    It raises `Aborted` when the read needs more than one slice of a task.
+    """
 
     def __init__(self, connection: RespConnection) -> None:
         super().__init__(connection)
         self.found: list[tuple[str, Row]] = []
-        """The names and rows that the read has used."""
+        """The name and the row of each key that the measured read has found."""
         self._connection = connection
         self._begun_cpu_s = clock.cpu_s()
         """The CPU time at the start of the trial.
@@ -161,9 +172,10 @@ class _Trial(Draft):
         return super().page(cursor, count, most_passed)
 
     def _listing_items(self) -> int:
-        """Estimate the items of work in a listing of keys that no check sees.
+        """Estimate the work, in items (`node/work.py`), that a listing of keys does without checking its limits.
 
-        They are the keys of the lane's commands and, while the index is not built, the keys of other databases.
+        That work is on the keys of the lane's commands and, while the ordered index is not built, on the keys of other
+        databases.
         """
         rows = self._replica.log.rows
         passed = 0 if rows.is_sorted else len(rows) - rows.count_of(self.database)
@@ -174,7 +186,10 @@ class _Trial(Draft):
         return _TrialClock(self.limits, self._begun_cpu_s + SLICE_S)
 
     def find(self, key: str) -> Row | None:
-        """The newest row of a key. For the committed row, a collection would have to undo the entry in flight."""
+        """The newest row of a key, even if it is not committed.
+
+        To give the committed row of a collection, the entry in flight would have to be undone.
+        """
         if (row := self._replica.read_local(key)) is not None:
             self.found.append((key, row))
         return row

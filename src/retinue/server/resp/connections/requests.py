@@ -10,7 +10,10 @@ if TYPE_CHECKING:
     from retinue.server.resp.server import RespServer
 
 CHUNK_BYTES, PEEK_BYTES = 8 << 10, 256
-"""How much input is parsed at once; less while writes cannot start, since parsed requests take ten times the memory."""
+"""How much input is parsed at once: normally, and while the connection may start no write.
+
+The second amount is smaller, because parsed requests take ten times the memory.
+"""
 
 UNTRACKED_BYTES = 256 << 10
 """The input in flight above which the server checks its limit on all buffers."""
@@ -26,16 +29,16 @@ class RequestBuffer:
     def __init__(self, server: RespServer, client_id: int) -> None:
         self._server, self._client_id = server, client_id
         self.unparsed = NO_INPUT
-        """Input that waits for a turn."""
+        """Input that is not parsed yet, because it waits for the scheduler to give the connection a turn."""
         self.parser = RequestParser(server.node.limits.argument_bytes, server.node.limits.request_bytes)
         self.backlog: deque[list[bytes]] = deque()
         """Parsed requests that have not started, in order."""
         self.in_flight_bytes = 0
         """Bytes parsed for the requests in flight; an upper bound, reset when none is left."""
         self.is_rewound = False
-        """Whether the current pipeline was rewound (`rewind.py`).
+        """Whether commands of the current pipeline were taken out of the lane to start again later (`rewind.py`).
 
-        It happens only once: the statistics count each start.
+        That happens only once in a pipeline, because the statistics count each start of a command.
         """
 
     def parse(self, size_bytes: int) -> None:
@@ -50,7 +53,7 @@ class RequestBuffer:
         self.backlog += parser.feed(chunk)
 
     def consume(self, size_bytes: int) -> None:
-        """Count the first bytes of the unparsed input as in flight."""
+        """Remove the first `size_bytes` from the unparsed input, and add them to `in_flight_bytes`."""
         self.unparsed = self.unparsed[size_bytes:] or NO_INPUT
         if self._client_id in self._server.spools and not self.unparsed:
             self.unparsed = memoryview(self._server.spools.take(self._client_id))
@@ -80,7 +83,7 @@ class Spools(dict[int, deque[bytes]]):
 
     @property
     def has_room(self) -> bool:
-        """Whether more may be read ahead."""
+        """Whether the input of all clients here takes less than half of a step's memory, so more may be read ahead."""
         return 2 * self._size_bytes < self._limits.step_bytes
 
     def add(self, client_id: int, chunk: bytes) -> None:

@@ -13,7 +13,10 @@ from retinue.server.resp.connections.slots import Slot
 
 
 def rewind_if_over_budget(current: Slot) -> None:
-    """Rewind the pipeline behind `current`, which is the first command of its lane, or one of a refused lane."""
+    """If a connection's pending replies exceed their budget, take back commands behind `current`, to start them later.
+
+    `current` is the first command of its lane, or any command of a lane that was refused.
+    """
     connection, slots, budget = current.connection, current.connection.slots, current.connection.reply_budget
     if connection.closed or not budget.can_rewind or budget.held_bytes < BUDGET_BYTES:
         return

@@ -67,17 +67,26 @@ class Scheduler:
 
     def __init__(self, server: RespServer) -> None:
         self.in_flight = 0
-        """The items (`node/work.py`) of the writes that turns have started, and whose replies have not been sent."""
+        """The work of the writes that connections have started in their turns, and whose replies have not been sent.
+
+        It is measured in items, which `node/work.py` defines.
+        """
         self.allowance = 0
-        """The items that the current turn may still start. The connection subtracts what it starts."""
+        """How much more work, in items, the connection that has the turn may start. It subtracts what it starts."""
         self.in_turn = False
-        """Whether a turn is running. Otherwise a command starts as a lone request."""
+        """Whether a connection is having its turn. Outside turns, only a connection's single small request starts."""
         self.turn_ends_s = math.inf
-        """When the current turn ends; never until it has made progress, by a command or a part of a large request."""
+        """The time at which the current connection's turn ends.
+
+        It is infinite until the turn has made progress: it has started a command, or parsed a part of a large request.
+        """
         self.trials_left_s = 0.0
-        """The CPU time that the current turn may still spend on trials of reads; see `reply_estimates.py`."""
+        """The CPU time that the current turn may still spend on running reads only to measure their replies.
+
+        See `reply_estimates.py`.
+        """
         self.left_s = BUDGET_S
-        """What remains of the budget of this loop iteration."""
+        """The time that the turns of all connections may still take in this loop iteration, out of `BUDGET_S`."""
         self._server = server
         self._max_pending = server.settings.max_pending_writes
         self._window = min(WINDOW_ITEMS, self._max_pending)
@@ -103,12 +112,12 @@ class Scheduler:
             self.wait_for_time(connection)
 
     def wait_for_time(self, connection: RespConnection) -> None:
-        """Queue a connection whose turn is over."""
+        """Queue a connection for another turn, because there is no time left for it now."""
         self._for_time.add(connection)
         self._schedule()
 
     def wait_for_window(self, connection: RespConnection) -> None:
-        """Queue a connection whose next command is a write for which it has no allowance."""
+        """Queue a connection whose next command is a write, until the limit on writes in flight has room for it."""
         self._for_window.add(connection)
         self._schedule()
 
@@ -128,7 +137,7 @@ class Scheduler:
             connection.schedule_flush()
 
     def charge(self, begun_s: float) -> None:
-        """Take the time since `begun_s` from the budget."""
+        """Subtract the time since `begun_s` from the time that is left for turns in this loop iteration."""
         self.left_s -= clock.node_s() - begun_s
         if self.left_s < REFILL_BELOW_S and not self._is_scheduled:
             self._schedule()
@@ -178,12 +187,15 @@ class Scheduler:
         return clock.node_s() < self._stalled_until_s
 
     def note_timeout(self) -> None:
-        """A write has timed out: stop waiting for the window."""
+        """Note that a write has timed out: for a while, writes no longer wait for room among the writes in flight."""
         self._stalled_until_s = clock.node_s() + self._server.settings.write_timeout_ms / 1000
         self._schedule()
 
     def _add_to_window(self, connection: RespConnection, items: int) -> None:
-        """Count the writes of a turn until the last pending one is finished; a connection's writes finish in order."""
+        """Count the writes that a connection has started in its turn, `items` of work, as in flight.
+
+        They count until the last pending one is finished, because a connection's writes finish in order.
+        """
         for slot in reversed(connection.slots):
             if slot.reply is None and not isinstance(slot, DeferredSlot):
                 self.in_flight += items
@@ -191,7 +203,7 @@ class Scheduler:
                 return
 
     def release(self, connection: RespConnection) -> None:
-        """Take the finished writes of a connection out of the window; all of them if it is closed."""
+        """Stop counting the finished writes of a connection as in flight; all its writes if it is closed."""
         started = connection.turns_in_flight
         while started and (started[0][0].reply is not None or connection.closed):
             slot, items = started.popleft()
@@ -203,7 +215,10 @@ class Scheduler:
 
 
 def _is_short(connection: RespConnection) -> bool:
-    """Whether a turn is likely to be short. A script is little input, but may be much work."""
+    """Whether a connection's next turn is likely to be short: it has little input, which begins with no script.
+
+    A script is little input, but may be much work.
+    """
     requests = connection.requests
     if requests.in_flight_bytes + len(requests.unparsed) > SHORT_BYTES:
         return False

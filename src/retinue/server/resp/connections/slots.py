@@ -29,9 +29,12 @@ class Slot:
     origin: Origin
     """The command and its start time, for the slow log. It is set if `dispatch.start` has left the reply pending."""
     request: list[bytes]
-    """The words of the request, so that a rewind can start it again. They are set if it was started in a turn."""
+    """The words of the request, so that it can start again if its pipeline is rewound (`rewind.py`).
+
+    They are set only if the request was started in a turn of the scheduler.
+    """
     is_rewindable = False
-    """Whether this is a read or a transaction in the lane."""
+    """Whether the command is a read or a transaction in the lane, from which a pipeline can start again later."""
 
     def __init__(self, connection: RespConnection, reply: bytes | None = None) -> None:
         self.connection = connection
@@ -51,7 +54,10 @@ class Slot:
         connection.schedule_flush()
 
     def _record(self, reply: bytes) -> None:
-        """Count an error, and log a slow command, unless the request will start again."""
+        """Update the statistics for this reply: count it if it is an error, and log its command if that was slow.
+
+        Nothing is recorded for a request that was withdrawn to start again.
+        """
         if self.reply is not None:
             return
         if reply and reply[0] == ERROR_BYTE:
@@ -98,6 +104,9 @@ class Slot:
 
 
 class DeferredSlot(Slot):
-    """The slot of a command that may take any time, such as `WAIT`. Only the subclass of blocking commands writes."""
+    """The place of the reply to a command that may take any time, such as `WAIT`.
+
+    Such a command writes nothing, unless it is of the subclass `BlockedCommand`.
+    """
 
     __slots__ = ()

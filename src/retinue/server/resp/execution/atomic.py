@@ -1,4 +1,7 @@
-"""Work on a draft as the executor runs it. Each of these commands is also the slot of its reply."""
+"""The executor's commands for work on a draft, such as a script or a transaction.
+
+Each command is also the `Slot` that keeps the place of its reply.
+"""
 
 from collections.abc import Sequence
 from functools import partial
@@ -28,7 +31,10 @@ PARTLY_REMOVED = "this removal exceeds one entry, and only some of it was done: 
 READ_AGAIN = "TRYAGAIN this read is between writes whose outcome is unknown: send it again"
 
 _LOGGED: Sequence[Message] = [(b"", b"")]
-"""The placeholder for messages that are delivered from the log, whatever becomes of their command."""
+"""The placeholder for a command's pub/sub messages, if they are written to the log.
+
+Such messages are delivered from the log, whatever becomes of their command.
+"""
 
 
 class AtomicCommand(Slot):
@@ -47,7 +53,10 @@ class AtomicCommand(Slot):
         self._has_writes = self._is_unfinished = self.needs_confirmation = False
 
     def run(self, state: State) -> Writes:
-        """Do the work, and add the keys that it turned out to use."""
+        """Run the command's work on a draft, and return its writes.
+
+        Any further keys that it used are added to `keys`.
+        """
         connection, draft = self.connection, Draft(self.connection, state)
         reply, writes = draft.run(self._work)
         if draft.taken and writes:
@@ -75,7 +84,7 @@ class AtomicCommand(Slot):
         return writes
 
     def finish(self, result: Result) -> None:
-        """Deliver the messages, and reply."""
+        """Deliver the pub/sub messages that the work has published, if it has committed, and then reply."""
         if not self._messages or result.outcome is not Outcome.COMMITTED:
             self.resolve(result, self.commit_reply)
         elif self._messages is _LOGGED:
@@ -97,7 +106,10 @@ class RepeatedCommand(AtomicCommand):
         self._replies: list[bytes] = []
 
     def run(self, state: State) -> Writes:
-        """Remove the next part. The reply is known only when the last part has run."""
+        """Remove as many of the remaining elements as fit into one step, and return the writes.
+
+        The reply is known only when the last of these steps has run.
+        """
         writes = super().run(state)
         self._part_reply = self.commit_reply
         if self._is_unfinished or self._replies:
@@ -106,7 +118,7 @@ class RepeatedCommand(AtomicCommand):
         return writes
 
     def finish(self, result: Result) -> None:
-        """Submit the next part of the removal, or reply if it is done or has failed."""
+        """Submit this command again if it has more elements to remove; reply if it is done or has failed."""
         is_committed = result.outcome is Outcome.COMMITTED
         reply = self._part_reply if is_committed else refusal(self.connection.node, result)
         if reply[:1] == b"-":
@@ -121,7 +133,7 @@ class RepeatedCommand(AtomicCommand):
 
 
 class _EarlierView(Draft):
-    """The rows of some keys from before an entry. Work that needs any other key raises `Aborted`."""
+    """A draft that shows some keys as they were before an entry. Work that needs any other key raises `Aborted`."""
 
     def __init__(self, connection: RespConnection, rows: dict[str, Row | None]) -> None:
         super().__init__(connection)
@@ -134,7 +146,10 @@ class _EarlierView(Draft):
 
 
 class PipelinedRead(AtomicCommand):
-    """A read between two writes of a pipeline. It sees the batch, but does not fail with it."""
+    """A read between two writes of a pipeline, which the executor runs in order with them.
+
+    It sees the earlier writes of its batch. If the batch fails, the read does not, but runs again without it.
+    """
 
     __slots__ = ("_committed_rows",)
     is_rewindable = True
@@ -145,14 +160,14 @@ class PipelinedRead(AtomicCommand):
         self._committed_rows: dict[str, Row | None] | None = None
 
     def run(self, state: State) -> Writes:
-        """Read the batch, and remember the rows from before it."""
+        """Run the read with the earlier writes of the batch, and keep its keys' rows from before that batch."""
         super().run(state)
         self._committed_rows = {key: self.connection.view.find(key) for key in self.keys}
         self.needs_confirmation = False
         return ()
 
     def finish(self, result: Result) -> None:
-        """Reply. If the batch has not committed, read again without it."""
+        """Send the reply. If the batch that the read has seen did not commit, first run the read again without it."""
         if result.outcome is Outcome.COMMITTED:
             self.fill(self.commit_reply)
             return

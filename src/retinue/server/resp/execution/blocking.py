@@ -29,14 +29,17 @@ Attempt = Callable[[Draft], Taken | None]
 
 
 class Blocking(Atomic, frozen=True):
-    """A command that waits until one of its keys has elements. In a transaction or script it is just its `work`."""
+    """A command that waits until one of its keys has elements, such as `BLPOP`.
+
+    In a transaction or script it does not wait: only its `work` runs.
+    """
 
     attempt: Attempt
     type: int
     timeout_s: float
     """How long the command may wait; 0 means for ever."""
     read: Callable[[], ReplyTask] | None = None
-    """For `XREAD`: a function that tries it outside the executor. The reply is empty if there is nothing yet."""
+    """For `XREAD`: a function that tries the read outside the executor. Its reply is empty if there is no entry yet."""
     after_id: int = 0
     """If not 0, a stream has nothing for this command until it has an entry with a higher id."""
     group: bytes | None = None
@@ -113,7 +116,11 @@ class BlockedCommand(DeferredSlot):
             self._waiter.end(None)
 
     def end(self, result: Result | None) -> None:
-        """Reply. A node that stops leading closes the connection instead: workers reconnect, but exit on an error."""
+        """End the wait, and send the reply: a null if `result` is `None`.
+
+        A node that stops leading closes the connection instead, because job workers reconnect then, but would exit on
+        an error reply.
+        """
         client = self.connection
         client.blocked = self._waiter = None  # The waiter refers to this command: only the GC would free them.
         if self._timer is not None:
@@ -128,7 +135,10 @@ class BlockedCommand(DeferredSlot):
 
 
 class BlockedRead:
-    """An `XREAD` that waits where no command can run in the executor. It goes on if the node becomes the leader."""
+    """A blocked `XREAD` on a node whose executor cannot run commands now, such as a follower.
+
+    It goes on waiting if the node becomes the leader.
+    """
 
     def __init__(self, connection: RespConnection, blocking: Blocking, read: Callable[[], ReplyTask]) -> None:
         self._connection = connection
@@ -155,7 +165,10 @@ class BlockedRead:
             self.give_up()
 
     def _follow_mark(self) -> None:
-        """Wait under the keys' new names, if the node has learned the cluster's mark of databases during the wait."""
+        """Wait under the new stored names of the keys, if those have changed during the wait.
+
+        That happens when the node learns the cluster's mark, the prefix of the names outside database 0.
+        """
         client = self._connection
         if client.blocked is self and (keys := [*map(client.view.name_of, self._raw_keys)]) != self._keys:
             client.node.key_changes.remove(self._keys, self._wake)

@@ -74,15 +74,18 @@ class Draft(View):
         """The pub/sub messages to publish if the work commits."""
         self.message_bytes = 0
         self.internal_writes: Writes = ()
-        """The scripts to save with the work."""
+        """The writes that replicate the source of Lua scripts, to be saved together with this draft's own writes."""
         self.is_writable = state is not None
         self.changed_elements = 0
         self.held_bytes = 0
-        """The memory of the keys and changes, at the last `check`."""
+        """The memory that this draft's keys and changes took at the last `check`."""
         self.taken: list[bytes] = []
-        """The elements that were removed from lists and sorted sets or delivered by groups, and may be jobs."""
+        """The elements that the work has taken, and that may be jobs.
+
+        It has removed them from lists and sorted sets, or has got them from consumer groups.
+        """
         self.overwritten: set[str] = set()
-        """The keys that got a value, and were changed again."""
+        """The keys to which the work has given a value, and which it has then changed again."""
         self.is_unfinished = False
         """Whether a `Repeated` removal has left something, and must run again."""
         self._state = state
@@ -92,19 +95,26 @@ class Draft(View):
         self._changed: dict[str, StoredValue | None] = {}
         self._changed_bytes = self._key_bytes = self._patched_keys = 0
         self._new_keys: SortedKeys | None = None
-        """From the first listing on: the names that the table lacks, each behind its place and a space."""
+        """The keys that may exist although the table lacks them; `None` until the work first lists keys.
+
+        Each is stored as its position in the scan order (`place_of`), a space, and its name, so that they sort in that
+        order.
+        """
         self._listed_changes = 0
         """The number of changed keys that were already considered for `_new_keys`."""
 
     @property
     def clock(self) -> StepClock:
-        """The clock of the work. Only scripts and long work need one."""
+        """The clock that limits the CPU time of this step.
+
+        It is made on first use: only scripts and long work need it.
+        """
         if self._clock is None:
             self._clock = StepClock(self.limits, self._node.note_progress, self.begun_s)
         return self._clock
 
     def now_ns(self) -> int:
-        """The wall clock when the work first asked for it."""
+        """The wall-clock time in ns since 1970. It is read at the first call, and then stands still for this draft."""
         self._now_ns = self._now_ns or time.time_ns()
         return self._now_ns
 
@@ -146,7 +156,10 @@ class Draft(View):
     # --- reading ---
 
     def find(self, key: str) -> Row | None:
-        """The row of a key. No value expires while the work runs."""
+        """The row of a key, with the draft's own changes.
+
+        The draft's clock stands still, so no value expires meanwhile.
+        """
         if key not in self.used:
             self.used[key] = None
             self._key_bytes += len(key) + ITEM_BYTES
@@ -202,9 +215,9 @@ class Draft(View):
         return super()._row(key) if self._state is None else self._state.stored(key)
 
     def count(self) -> int:
-        """The number of keys in the database, with the changes of the work and of its batch.
+        """The number of keys in the database, with the changes of this draft and of the earlier commands of its batch.
 
-        The keys that other entries are about to write become keys of the work, so that it waits for those writes.
+        The keys that other entries are about to write are marked as `used`, so that the command waits for those writes.
         """
         self.has_listed_keys = True
         database, state = self.database, self._state
@@ -219,11 +232,11 @@ class Draft(View):
         return count + state.added_keys(database)
 
     def _beyond_table(self, start: int, end: int) -> list[str]:
-        """The names that may exist although the table lacks them, from the place `start` to before `end`.
+        """The names of the keys that may exist although the table lacks them, in a part of the scan order.
 
-        A script may change keys between the pages of a scan, so each page considers only the changes since the last.
-
-        Keys that other clients are about to create are included: if the work reads one, it waits for that write.
+        That part has the names whose `place_of` is from `start` to before `end`. A script may change keys between the
+        pages of a scan, so each page considers only the changes since the previous page. Keys that other clients are
+        about to create are included: if the work reads one, it waits for that write.
         """
         self.has_listed_keys = True
         keys = list(islice(reversed(self._changed), len(self._changed) - self._listed_changes))
@@ -244,7 +257,10 @@ class Draft(View):
     # --- writing ---
 
     def put(self, key: str, stored: StoredValue | None) -> None:
-        """Change a key; `None` deletes it. A patch that is not fresh must build on what the key has."""
+        """Change a key; `None` deletes it.
+
+        A patch must build on the collection that the key has now, unless it makes a new collection (`is_fresh`).
+        """
         if (before := self._changed.get(key)) is not None:
             self._changed_bytes -= len(before.value)
             self.overwritten.add(key)
@@ -265,14 +281,17 @@ class Draft(View):
             self._key_bytes += len(key) + ITEM_BYTES
 
     def take(self, elements: list[bytes]) -> None:
-        """Note elements that the client takes, and may record or put back."""
+        """Note that the client takes these elements, which may be jobs.
+
+        The size limits are raised as needed, so that the client can store them elsewhere or put them back.
+        """
         self.taken += elements
         self.limits.allow_return(len(elements[0]) if len(elements) == 1 else max(map(len, elements)))
 
     def report_taken(self, lane: Lane) -> None:
-        """Report the taken elements to the node's tracking of jobs.
+        """Report the elements in `taken` to the node, which tracks the jobs that workers take.
 
-        If that saves their ids, the work uses its key too.
+        If the node saves their ids in the same entry, the internal key that holds those ids is marked as `used`.
         """
         if self._node.workers.note_taken(lane, self.taken):
             self.used[TAKEN_JOBS_NAME] = None

@@ -22,7 +22,7 @@ class Edits(msgspec.Struct):
 
     draft: Draft
     _edits: dict[bytes, tuple[Datatype, str, int]] = {}
-    """For each key its collection, its name, and when it expires."""
+    """For each key as the client has sent it: the edited collection, the key's stored name, and when it expires."""
 
     @property
     def protocol(self) -> int:
@@ -79,7 +79,10 @@ class Edits(msgspec.Struct):
         return count > 1 and size_bytes > self.draft.limits.batch_bytes, count * ITEM_BYTES + size_bytes
 
     def keep(self) -> None:
-        """Put the edits into the draft, all or none. An empty collection is deleted. Raises `CommandError`."""
+        """Put the edited collections into the draft, all or none. Raises `CommandError`.
+
+        The key of a collection that has become empty is deleted.
+        """
         draft = self.draft
         for raw_key in self._edits:
             if len(raw_key) > KEY_BYTES:

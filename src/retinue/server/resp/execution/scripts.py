@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 CACHE_BYTES = 16 << 20
 SCRIPT_OVERHEAD_BYTES = 256
 ONE_OFF_BYTES = 1 << 20
-"""The share of a full cache that one-off scripts keep, because some clients load a script with `EVAL`."""
+"""The bytes of a full script cache that remain for one-off scripts, those which only `EVAL` has sent.
+
+They keep this share because some clients use `EVAL` to load a script.
+"""
 
 BUILT_ARGUMENT_BYTES = 4 << 20
 """The size of an argument that a script may always build, even if `value_limit_bytes` is lower."""
@@ -89,7 +92,7 @@ class Scripts:
         self._one_off_bytes += size_bytes
 
     def _keep(self, sha: bytes) -> None:
-        """Note that a client may call this script by its SHA-1."""
+        """Note that a client may call this script by its SHA-1: it is no one-off script, and stays replicated."""
         self._one_off_bytes -= self._one_offs.pop(sha, 0)
         self._saved.want(sha)
 
@@ -159,9 +162,9 @@ class Scripts:
                 draft.select(database)
 
     def _call(self, draft: Draft, is_read_only: bool, arguments: list[bytes], protocol: int) -> bytes:
-        """Run the command of a `redis.call`, and return its reply.
+        """Run the command of a script's `redis.call`, and return its reply, which may be an error reply.
 
-        An error that is raised, not returned, ends the script.
+        If this raises an error instead of returning it, the script ends.
         """
         client = draft.client
         client.protocol = protocol

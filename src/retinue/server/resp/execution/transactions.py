@@ -54,11 +54,14 @@ class TransactionState:
         Later commands then wait.
         """
         self._selected: Database | None = None
-        """The database at the end of the last run, if that was complete."""
+        """The database that was selected at the end of the transaction's last run; `None` if that run broke off."""
         self._errors: list[bytes] = []
-        """The errors among the replies of the last run."""
+        """The error replies that the queued commands gave when they last ran."""
         self._mark = ""
-        """The mark (`core/keyspace/names.py`) in the names of the watched keys; empty if no name has one."""
+        """The cluster's mark, if the stored name of a watched key begins with it; otherwise empty.
+
+        The mark is the prefix of the names outside database 0; see `core/keyspace/names.py`.
+        """
         self._node = node
         self._watched = WatchedKeys()
 
@@ -104,7 +107,10 @@ class TransactionState:
         return PortableWatch(versions, watched.since, self._mark)
 
     def restore_watch(self, watch: PortableWatch) -> asyncio.Task[None]:
-        """Watch the keys of another link. No EXEC may run before the task is done."""
+        """Watch again the keys that the client watched on an earlier link of its circuit.
+
+        Returns a task that finishes checking whether they have changed. No EXEC may run before that task is done.
+        """
         for key in watch.versions:
             self._node.watch_key(self._watched, key, None)
         self._watched.versions, self._mark = dict(watch.versions), watch.mark
@@ -118,12 +124,18 @@ class TransactionState:
             self._watched.is_dirty = True
 
     def break_watch(self, view: View) -> None:
-        """Let the next EXEC do nothing: its keys were watched on another link, and may have changed since."""
+        """Make the next EXEC do nothing, as if a watched key had changed.
+
+        This is for keys that the client watched on an earlier link of its circuit, and that may have changed since.
+        """
         self._node.watch_key(self._watched, view.name_of(b"\0"), None)
         self._watched.is_dirty = True
 
     def repeat_client_commands(self, connection: RespConnection, reply: bytes) -> None:
-        """Repeat the transaction's changes of the client's state. It has run on another link, and got `reply` there."""
+        """Repeat the queued `AUTH`, `HELLO` and `SELECT` commands, which change the client's state.
+
+        This is for a transaction that has already run on an earlier link of the circuit, and got `reply` there.
+        """
         self.unwatch()
         has_run = reply.startswith(b"*") and reply not in NO_LIST.values()
         for command, arguments in self.commands if has_run else ():
@@ -138,7 +150,10 @@ class TransactionState:
             self._node.unwatch_keys(self._watched)
 
     def note_refusal(self) -> None:
-        """Report that the transaction was refused, so that a popped job which it was to record is given back."""
+        """Report to the node that this transaction was refused.
+
+        If a worker was recording a job in it that it had popped, the node puts that job back.
+        """
         self._node.workers.note_failed_transaction([arguments for _, arguments in self.commands])
 
     def _hold(self, arguments: list[bytes], limit_bytes: int) -> int:
@@ -155,7 +170,10 @@ class TransactionState:
         return all(command.name in ("eval", "evalsha") for command, _ in self.commands)
 
     def keys(self, view: View) -> list[str]:
-        """The keys that are watched, or named by a command. Those after a `SELECT` are found by running it."""
+        """The stored names of the keys that are watched, or that a queued command names.
+
+        The keys of the commands after a `SELECT` are in another database, and are found only when the transaction runs.
+        """
         named = {raw_key: None for command, arguments in self.commands for raw_key in command.keys_in(arguments)}
         return [*self._watched.versions, *self._watched.streams, *map(view.name_of, named)]
 
@@ -187,7 +205,7 @@ class TransactionState:
             self.unwatch()
 
     def conclude(self, connection: RespConnection) -> None:
-        """Apply the last run to the connection: keep the database that it selected, and count its errors."""
+        """Apply the transaction's last run to its connection: keep the selected database, and count its errors."""
         if self._selected is not None:
             connection.view = connection.server.views[self._selected.number]
             for reply in self._errors:
@@ -205,7 +223,10 @@ class ExecCommand(AtomicCommand):
         self.transaction = transaction
 
     def finish(self, result: Result) -> None:
-        """Unwatch the keys, and reply. A refusal may give a job back."""
+        """Unwatch the keys, and reply.
+
+        If the transaction was refused, a popped job that it was to record is put back.
+        """
         self.transaction.unwatch()
         circuit = self.connection.lane.circuit
         if result.outcome is Outcome.COMMITTED:

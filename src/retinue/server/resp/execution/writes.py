@@ -39,7 +39,7 @@ Changes = tuple[Change, ...]
 Modifier = Callable[[StoredValue | None], tuple[bytes, StoredValue | None]]
 """The function of a read-modify-write command: it maps a key's stored value to the reply and the new value.
 
-It returns the identical object if nothing is to be written, and has no side effects.
+If nothing is to be written, the new value is the very object that it was given. It has no side effects.
 """
 
 
@@ -131,7 +131,7 @@ class ReadModifyWriteCommand(Slot):
         self._needs_string = work.needs_string
         self._modify = work.modify
         self.commit_reply = b""
-        """The reply if the entry commits."""
+        """The reply to send if the entry with this command's writes commits."""
 
     def run(self, state: State) -> Writes:
         """Apply the modifier to each key, keep the reply for the commit, and return the writes."""
@@ -165,5 +165,5 @@ class ReadModifyWriteCommand(Slot):
         return writes
 
     def finish(self, result: Result) -> None:
-        """Send the reply of the last run, or the error of the entry."""
+        """Send the reply from the command's last `run` if its entry has committed, and otherwise the entry's error."""
         self.resolve(result, self.commit_reply)

@@ -32,9 +32,9 @@ SOURCE_LIMIT_BYTES = 128 << 10
 CACHE_LIMIT_BYTES = 1 << 20  # of bytecode
 
 READER_HEAP_BYTES, READER_HEAP_VALUES = 128 << 20, 6
-"""The heap limit for scripts of a `read` token: this size or this many values, whichever is larger.
+"""The Lua heap limit for the scripts of a client with a `read` token: in bytes, and in values of the largest size.
 
-One instruction on a larger heap could take seconds.
+The larger of the two applies. One instruction on a larger heap could take seconds.
 """
 
 _CACHE_ENTRY_BYTES = 512

@@ -25,9 +25,10 @@ _SIZES_BYTES = _SIZES.size
 
 
 class Round(msgspec.Struct, array_like=True, tag=0):
-    """The header of a round, whose payload has whole requests. The proxy has passed on all earlier replies.
+    """The header of a round, whose payload has whole requests. It confirms that all earlier replies were passed on.
 
-    Writes may follow reads. The leader records such a read, or pauses until its reply is acknowledged.
+    In a round, writes may follow a read. The leader then stores that read's reply for a later link, or pauses the round
+    until the proxy has acknowledged the reply.
     """
 
     first: int
@@ -36,15 +37,22 @@ class Round(msgspec.Struct, array_like=True, tag=0):
     waited_ms: float = 0.0
     """How long ago the round was first sent; a blocking command gets the rest of its timeout."""
     held_since: int | None = None
-    """If a failover has delayed the round: the cursor at its arrival, from which a new subscription gets messages."""
+    """If a failover has delayed the round: the newest committed version that the proxy knew when the round arrived.
+
+    A new subscription in the round gets the pub/sub messages after that version.
+    """
     is_empty: bool = False
-    """Whether the round has no request. It takes one position, and is answered once the cluster has its horizons."""
+    """Whether the round has no request.
+
+    Such a round counts as one request in the circuit's numbering, and is answered once the cluster has stored its
+    horizons.
+    """
     may_mix: bool = True
     """Always true. Only a leader of release 0.26 reads this field, and needs it."""
     delivered: int | None = None
-    """If set, the client has left with the replies before this position, and this empty round is a *settlement*.
+    """If the client has left: the number of its requests whose replies it has got.
 
-    It is answered once the circuit has no pop receipt.
+    The round is then empty, and is called a *settlement*. It is answered once the circuit has no pop receipt.
     """
 
 
@@ -59,7 +67,10 @@ class Resume(msgspec.Struct, array_like=True, tag=1):
 
 
 class Acknowledge(msgspec.Struct, array_like=True, tag=2):
-    """The header that confirms that the proxy has passed on the replies of a round, or those before its pause."""
+    """The header by which the proxy confirms that it has passed on the replies of a round to the client.
+
+    If the leader has paused the round, it confirms the replies before the pause.
+    """
 
     answered: int
 
@@ -75,9 +86,10 @@ class EndOfInput(msgspec.Struct, array_like=True, tag=7):
 
 
 class Reads(msgspec.Struct, array_like=True, tag=8):
-    """The header of whole reads that take no position. It may be sent only after `Replies.takes_reads`.
+    """The header of whole read requests that are sent outside any round, and get no number in the circuit.
 
-    The leader checks the client's role as in a round, but trusts the proxy that these requests only read.
+    It may be sent only after `Replies.takes_reads`. The leader checks the client's role as in a round, but trusts the
+    proxy that these requests only read.
     """
 
 
@@ -85,29 +97,45 @@ class Reads(msgspec.Struct, array_like=True, tag=8):
 
 
 class Replies(msgspec.Struct, array_like=True, tag=4):
-    """The header of the replies before position `answered`, and of the pub/sub messages up to version `cursor`."""
+    """The header of replies and pub/sub messages from the leader.
+
+    With this frame, the proxy has the replies to the circuit's first `answered` requests, and the messages up to the
+    version `cursor`.
+    """
 
     answered: int
     cursor: int
     needs_acknowledgement: bool = False
     is_unwritten: bool = False
-    """Whether the unanswered requests have written nothing up to `cursor`."""
+    """Whether the requests that have no reply yet are known to have written nothing up to the version `cursor`."""
     state: bytes | None = None
     """The client's encoded state, if it has changed. The proxy keeps it for `Resume`, and only nodes read it."""
     subscriptions: dict[bytes, bool] = {}
-    """The changes of the subscriptions: each as its request, and whether `Resume` must include it from now on."""
+    """The client's subscriptions that have begun or ended, each as the encoded request that subscribes to it.
+
+    The value is whether `Resume` must include that request from now on.
+    """
     retry_as: list[bytes] | None = None
     """What to send instead of the blocked request, if it has to be sent again."""
     has_horizons: bool = False
     may_mix: bool = True
     """Always true. Only a proxy of release 0.26 reads this field, and needs it."""
     is_paused: bool = False
-    """Whether the round has paused, and goes on after `Acknowledge`. Only one frame reports each pause."""
+    """Whether the leader has paused the round until the proxy sends `Acknowledge`.
+
+    Only one frame reports each pause.
+    """
     is_authenticated: bool = True
     trusted: int = 0
-    """The version up to which the replies may show writes. The messages of those writes can still be on their way."""
+    """The version up to which these replies may show writes.
+
+    The pub/sub messages that were published with those writes may still be on their way.
+    """
     takes_reads: bool = False
-    """Whether this link may carry `Reads`. It must be attached to its circuit, which only a round or `Resume` does."""
+    """Whether the proxy may send `Reads` frames on this link.
+
+    For that, the link must have become its circuit's current one, which only a round or `Resume` brings about.
+    """
 
 
 class ReadReplies(msgspec.Struct, array_like=True, tag=9):
@@ -118,7 +146,10 @@ class ReadReplies(msgspec.Struct, array_like=True, tag=9):
 
 
 class Notice(msgspec.Struct, array_like=True, tag=5):
-    """The header that shows that the link works. The payload may be a keepalive for a client that waits."""
+    """The header of a frame by which the leader shows that the link works.
+
+    The payload may be a keepalive, to pass on to a client that waits for a reply.
+    """
 
 
 class Closed(msgspec.Struct, array_like=True, tag=6):

@@ -125,7 +125,10 @@ def reply_too_large(limits: StepLimits, advice: str) -> StepTooLarge:
 
 
 def shut_out(node: Node) -> str:
-    """The error for a read on a node that is shut out. Redis has this code for a replica that serves no stale data."""
+    """The error for a read on a node that was removed, replaced, cloned or superseded, and so no longer serves.
+
+    Redis uses its code, `MASTERDOWN`, for a replica that serves no stale data.
+    """
     return f"MASTERDOWN {node.exclusion.message}"
 
 

@@ -168,7 +168,10 @@ def is_event(channel: bytes) -> bool:
 
 
 def is_for_events(name: bytes, pattern: Pattern | None) -> bool:
-    """Whether a subscription to this channel, or pattern, follows the leader and is thus possible on any node."""
+    """Whether a subscription to this channel or pattern is for Sentinel's events about the leader.
+
+    Such a subscription is possible on any node.
+    """
     if pattern is None:
         return is_event(name) or name == _RECONFIGURATION
     return _EVENT_PATTERN.fullmatch(name) is not None or any(map(pattern.matches, _PUBLISHED))
@@ -246,7 +249,10 @@ class SentinelEvents:
                 self._stranded.append(connection.id)
 
     def _close_stranded(self) -> None:
-        """Close the subscribers that were kept until they had the new leader's address, as Sentinel's clients need."""
+        """Close the subscribers that `_disconnect_clients` has kept open until `+switch-master` was sent to them.
+
+        Sentinel's clients need the new leader's address from that message.
+        """
         stranded, self._stranded = self._stranded, []
         for connection in filter(None, map(self._server.connections.get, stranded)):
             connection.end()

@@ -41,7 +41,10 @@ _NO_HEAD = Head(id_field(0))
 
 
 class ReplicaStream:
-    """What the replica has of one stream, as far as the commands depend on it. Without a head, it lacks the key."""
+    """The state of one stream on a PSYNC replica, as far as the commands that are sent to the replica depend on it.
+
+    If `head`, the stream's last id and counters, is `None`, the replica does not have the key.
+    """
 
     __slots__ = ("_groups", "_head", "_key")
 

@@ -89,7 +89,10 @@ class Translator:
         garbage.add([self._positions, self._streams])
 
     def translate(self, changes: Sequence[tuple[str, Row]]) -> Iterator[bytes]:
-        """The commands for the changes of a `WatchUpdate`, in one or more parts; with a patch, a transaction."""
+        """Yield the encoded commands for the changes of a `WatchUpdate`, in one or more parts.
+
+        If one of the changes is to a collection, the commands form a transaction.
+        """
         if all(row.encoding < HASH for _, row in changes):
             yield b"".join([self._select(key) + self._string(key, row) for key, row in changes])
             return

@@ -52,6 +52,6 @@ class FollowerWait:
         self._slot.fill(error(UNBLOCKED) if count is None else self._reply(count))
 
     def _acked_count(self) -> int | None:
-        """How many followers show everything up to the version; only a leader knows."""
+        """How many followers show all writes of the client as committed; `None` on any node but the leader."""
         cluster = self._slot.connection.node.cluster
         return cluster.followers_with(self._version) if cluster.leads else None
