@@ -287,9 +287,9 @@ class LockLease:
     # --- releasing ---
 
     def try_end(self, caller: object = None) -> bool:
-        """End the lease, which stops its renewals and makes the result of `loss` final.
+        """End the lease, which stops its renewals, and decide whether it has lasted until now.
 
-        Returns false if another caller has ended it before.
+        From then on, only `release` can still discover a loss. Returns false if another caller has ended it before.
         """
         self.loss()
         caller = caller or object()

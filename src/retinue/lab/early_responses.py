@@ -28,7 +28,7 @@ FEWEST_WRITES, FEWEST_SHORT = 24, 5
 """The least evidence for a proof of early responses, in writes.
 
 `FEWEST_WRITES` must show one of the two patterns that the module describes, and `FEWEST_SHORT` must still be on too few
-followers after `GRACE_MS`.
+followers after the grace period, which is at least `GRACE_MS`.
 """
 GRACE_MS = 150.0
 """The grace period in which a follower must show a write that it has confirmed. It is longer if reads are slow."""

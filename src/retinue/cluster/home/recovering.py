@@ -71,11 +71,11 @@ def recover(home: Home, old_cluster_id: str) -> Recovered:
 
 
 def _whole_log(image: Image) -> tuple[Log, str | None]:
-    """The log of `image` with all its entries applied, and the mark of its key names (`core/keyspace/names.py`).
+    """The log of `image` as a take-over would commit it, and a guess at the cluster's mark (`core/keyspace/names.py`).
 
-    As in a take-over, the entries above the trusted prefix are applied too: they may have been acknowledged. The mark
-    is inferred from the names after the first missing version, because the entry with the databases flag, which defines
-    the mark, may be missing there.
+    The entries above the trusted prefix are applied too: they may have been acknowledged. The mark is inferred from the
+    names after the first missing version, because that version may have had the databases flag, which defines the mark.
+    It is `None` if none of those names seems to have a mark.
     """
     log = Log(image)
     hole = next(version for version in count(log.trusted + 1) if version not in log.above)

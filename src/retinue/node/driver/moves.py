@@ -62,7 +62,10 @@ class Moves:
         return port != new_port or (host != new_host and not self._driver.settings.listens_everywhere)
 
     def record(self, urls: Mapping[str, str], listed: Mapping[str, Location]) -> None:
-        """Store new URLs of members, by name. `listed` has their present locations. Raises `StorageError`."""
+        """Store new URLs of members, by name. Raises `StorageError`.
+
+        `listed` has the locations that the roster or the settings record, without any pending move.
+        """
         moves = self.pending | {name: Move(listed[name].peer_address, url) for name, url in urls.items()}
         self._save({name: move for name, move in moves.items() if _peer_address(move.url) != move.old_peer_address})
 

@@ -66,7 +66,8 @@ class Keyed[V](Datatype):
     def page(self, place: int, count: int, limit_bytes: int) -> tuple[int, list[tuple[bytes, V]]]:
         """One page of a scan: the cursor of the next page (0 at the end), and about `count` elements.
 
-        The page begins at the cursor `place`, which is a hash of a field. A small collection needs only one page.
+        The page begins at the cursor `place`, which is a hash of a field. A small collection needs only one page,
+        unless its elements exceed `limit_bytes`.
         """
         container, size_bytes = self._open(), 0
         count = count if self.count > SMALL_ELEMENTS else SMALL_ELEMENTS

@@ -188,9 +188,10 @@ class LeaderEnd:
         self._reported_state = connection.portable_state()
         self._subscription_changes: dict[bytes, bool] = {}
         self._left_at: dict[bytes, int] = {}
-        """For each subscription that the current round has ended, the version up to which it got its messages.
+        """For each subscription that was ended in a round which a failover has delayed, the version at its end.
 
-        This is kept only in a round that a failover has delayed, in case the client subscribes to the same name again.
+        If the client subscribes to the same name again, it gets only the messages after that version. The next round
+        that was not delayed clears this.
         """
 
     @property

@@ -125,7 +125,7 @@ def reply_too_large(limits: StepLimits, advice: str) -> StepTooLarge:
 
 
 def shut_out(node: Node) -> str:
-    """The error for a read on a node that was removed, replaced, cloned or superseded, and so no longer serves.
+    """The error for a read on a node that is shut out, for example because it was removed or replaced.
 
     Redis uses its code, `MASTERDOWN`, for a replica that serves no stale data.
     """

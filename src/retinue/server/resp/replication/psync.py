@@ -52,7 +52,7 @@ class PsyncReplica:
 
     @property
     def holds_table(self) -> bool:
-        """Whether this full sync still holds its copy of the key table, because some keys have not been sent yet."""
+        """Whether this full sync still holds its snapshot of the table, because some keys have not been sent yet."""
         return bool(self._rows)
 
     def end(self) -> None:
