@@ -43,9 +43,29 @@ def test_a_partition_survives_the_restart_of_both_its_sides(cluster: Cluster) ->
     before = cuts(cluster)
     for name in cluster.names:
         cluster.kill(name)
-    cluster.start()
+        cluster.start()
     assert cuts(cluster) == before
     assert not reaches_all(cluster)
+
+
+def test_a_partition_ends_with_a_reboot(cluster: Cluster) -> None:
+    cluster.isolate("follower1", "follower2")
+    for name in cluster.names:
+        cluster.kill(name)
+    cluster.start()
+    assert cuts(cluster) == [[], [], []]
+
+
+def test_the_doctor_advises_what_ends_a_partition(cluster: Cluster, capsys) -> None:
+    cluster.isolate("follower2")
+    directory = "--data-dir", str(cluster.data_dir)
+    try:
+        assert main(["doctor", "--url", cluster.url("leader")]) != EXIT_DONE
+        assert "restart the whole cluster" in " ".join(capsys.readouterr().out.split())
+        assert main(["restart", *directory]) == EXIT_DONE
+        assert cuts(cluster) == [[], [], []]
+    finally:
+        main(["stop", *directory])
 
 
 def test_each_isolation_ends_by_itself_and_a_paused_node_learns_of_it(cluster: Cluster) -> None:

@@ -303,7 +303,8 @@ class Supervisor:
                 try:
                     if is_held := self._is_held():
                         self.start_supervisor(claims)
-                    elif self.stopped:  # The simulated network ends with a stop. In a held directory, with the holders.
+                    elif not any(map(self.running, self.names)):
+                        # The simulated network ends with the last node, or in a held directory with the holders.
                         network.write(self.data_dir, network.SimulatedNetwork())
                     for name in missing:
                         started[name] = self._spawn(name, claims, is_held=is_held)
