@@ -10,7 +10,7 @@ from retinue.client.exchange import NotSent, ResponseLost
 from retinue.client.pool import Pools
 from retinue.client.trust import Trust
 from retinue.cluster.local.cluster import Cluster
-from retinue.cluster.local.network import SimulatedNetwork
+from retinue.cluster.local.network import NetworkRecord
 from retinue.dashboard.newest import newest_of
 from retinue.errors import ClusterError, RetinueError, SettingsError
 from retinue.server.feed.events import State
@@ -91,7 +91,7 @@ class PolledNodes:
         if not others or len(node.config.get("cut", ())) < others:
             return "up"
         # A node also has no link left if all other nodes are isolated, but then healing it would not help.
-        network = SimulatedNetwork() if self._cluster is None else self._cluster.network
+        network = NetworkRecord() if self._cluster is None else self._cluster.network
         return "up" if network.partitions and not network.is_isolated(node.name) else "cut"
 
     async def watch(self, watched: Callable[[], bool]) -> None:

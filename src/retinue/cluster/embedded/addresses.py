@@ -82,7 +82,7 @@ def settle_closed_store(nodes: Supervisor) -> None:
         if SUPERVISOR.running(nodes.data_dir) or any(map(nodes.running, nodes.names)):
             lifetime.end_store(nodes.data_dir)
         with nodes.locked():
-            network.write(nodes.data_dir, network.SimulatedNetwork())
+            network.write(nodes.data_dir, network.NetworkRecord())
             if nodes.application.ports == {}:
                 ports = new_ports(len(nodes.names), nodes.host, nodes.ports)
                 nodes.port_by_name = dict(zip(nodes.names, ports, strict=True))

@@ -10,7 +10,7 @@ import psutil
 
 from retinue.cluster.local import holders, network
 from retinue.cluster.local.health import START_TIMEOUT_S, Health, NodeGone
-from retinue.cluster.local.network import SimulatedNetwork
+from retinue.cluster.local.network import NetworkRecord
 from retinue.cluster.local.supervisor import STOP_TIMEOUT_S, Supervisor
 from retinue.plumbing import processes
 
@@ -66,7 +66,7 @@ class FaultInjection(Supervisor):
     def forget_faults(self) -> None:
         """Drop the records of all faults, before all nodes start anew."""
         self._held_back.clear()
-        network.write(self.data_dir, SimulatedNetwork())
+        network.write(self.data_dir, NetworkRecord())
 
     # --- processes ---
 
@@ -90,7 +90,7 @@ class FaultInjection(Supervisor):
     def resume(self, name: str) -> None:
         """Resume a paused node, and send it the changes that it has missed."""
         self.process(name).resume()
-        if self.network != SimulatedNetwork():
+        if self.network != NetworkRecord():
             with self.locked():
                 self._send_network(name)
         if name in self._released_while_paused:
@@ -148,7 +148,7 @@ class FaultInjection(Supervisor):
     # --- the simulated network ---
 
     @property
-    def network(self) -> SimulatedNetwork:
+    def network(self) -> NetworkRecord:
         """The current partitions, delays and loss, as recorded in the cluster's directory."""
         return network.read(self.data_dir)
 
@@ -162,13 +162,13 @@ class FaultInjection(Supervisor):
 
     def configure_network(self, settings: Mapping[str, Any]) -> None:
         """Change the delays, the loss or the seed on all nodes, also across restarts."""
-        self._change_network(lambda old: SimulatedNetwork(old.settings | dict(settings), old.partitions))
+        self._change_network(lambda old: NetworkRecord(old.settings | dict(settings), old.partitions))
 
     def patch_config(self, name: str, changes: Mapping[str, object]) -> None:
         """Send `PATCH /config` to one node. Raises the node's refusal."""
         self.health.request(name, "PATCH", "/config", dict(changes), START_TIMEOUT_S).checked()
 
-    def _change_network(self, change: Callable[[SimulatedNetwork], SimulatedNetwork]) -> None:
+    def _change_network(self, change: Callable[[NetworkRecord], NetworkRecord]) -> None:
         with self.locked():
             network.write(self.data_dir, change(self.network))
             for name in self.names:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _FILE = "simulated-network.json"
 
 
-class SimulatedNetwork(msgspec.Struct, frozen=True):
+class NetworkRecord(msgspec.Struct, frozen=True):
     """The changes to the network since the cluster started. Other releases read and write this record too."""
 
     settings: dict[str, Any] = {}
@@ -27,14 +27,14 @@ class SimulatedNetwork(msgspec.Struct, frozen=True):
     partitions: list[list[str]] | None = None
     """One side of each partition; `None` if there has never been one."""
 
-    def isolating(self, names: Collection[str]) -> SimulatedNetwork:
+    def isolating(self, names: Collection[str]) -> NetworkRecord:
         """This network with one more partition, which has these nodes on one side."""
-        return SimulatedNetwork(self.settings, [*(self.partitions or ()), sorted(names)])
+        return NetworkRecord(self.settings, [*(self.partitions or ()), sorted(names)])
 
-    def healing(self, names: Collection[str]) -> SimulatedNetwork:
+    def healing(self, names: Collection[str]) -> NetworkRecord:
         """A copy of this network in which these nodes are not isolated; without any partition if `names` is empty."""
         sides = ([name for name in side if names and name not in names] for side in self.partitions or ())
-        return SimulatedNetwork(self.settings, list(filter(None, sides)))
+        return NetworkRecord(self.settings, list(filter(None, sides)))
 
     def is_isolated(self, name: str) -> bool:
         """Whether a node is on the side of a partition that was isolated from the rest."""
@@ -51,15 +51,15 @@ class SimulatedNetwork(msgspec.Struct, frozen=True):
         return self.settings | {"cut": sorted(other for other in names if self.is_cut(name, other))}
 
 
-def read(data_dir: Path) -> SimulatedNetwork:
+def read(data_dir: Path) -> NetworkRecord:
     """The network that the directory records."""
     try:
-        return msgspec.json.decode((data_dir / _FILE).read_bytes(), type=SimulatedNetwork)
+        return msgspec.json.decode((data_dir / _FILE).read_bytes(), type=NetworkRecord)
     except OSError, msgspec.MsgspecError:
-        return SimulatedNetwork()
+        return NetworkRecord()
 
 
-def write(data_dir: Path, network: SimulatedNetwork) -> None:
+def write(data_dir: Path, network: NetworkRecord) -> None:
     """Record the network, unless it is unchanged. Raises `ClusterError`."""
     try:
         if network != read(data_dir):

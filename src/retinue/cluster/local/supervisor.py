@@ -305,7 +305,7 @@ class Supervisor:
                         self.start_supervisor(claims)
                     elif not any(map(self.running, self.names)):
                         # The simulated network ends with the last node, or in a held directory with the holders.
-                        network.write(self.data_dir, network.SimulatedNetwork())
+                        network.write(self.data_dir, network.NetworkRecord())
                     for name in missing:
                         started[name] = self._spawn(name, claims, is_held=is_held)
                     self.write_state(started, stopped=False)
