@@ -87,10 +87,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         self.proxied: LeaderEnd | None = None
         """The leader's end of the circuit, if this connection is a link from a proxy."""
         self.unchecked_bytes = 0
-        """The largest write request of this client that may take a fast path; 0 if none may.
-
-        Up to this size, a write cannot be refused for its size or for the client's role.
-        """
+        """The largest write that may take a fast path, as neither its size nor the client's role refuses it; or 0."""
         self.on_set = MethodType(fast_path.finish_set, self)  # One callback serves all lone SETs.
         self.follower_wait: FollowerWait | None = None
         """The client's `WAIT` or `WAITAOF`, while it is blocked in one."""
