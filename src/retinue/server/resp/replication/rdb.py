@@ -74,7 +74,7 @@ _ELEMENTS: dict[int, Callable[[Any, Any], bytes]] = {
 def rdb_chunks(rows: Iterable[tuple[str, Row]], names: Names, translator: Translator | None) -> Iterator[bytes]:
     """Yield the RDB file between `HEAD` and `END`, in chunks that each take a few milliseconds. Some are empty.
 
-    If commands will follow the file, `translator` is told what the replica gets.
+    If commands will follow the file, `translator` records what the replica gets.
     """
     parts: list[bytes] = []
     held = 0
