@@ -56,16 +56,37 @@ def test_a_partition_ends_with_a_reboot(cluster: Cluster) -> None:
     assert cuts(cluster) == [[], [], []]
 
 
-def test_the_doctor_advises_what_ends_a_partition(cluster: Cluster, capsys) -> None:
+@pytest.mark.parametrize("isolated", [["leader"], ["follower1", "follower2"]], ids="+".join)
+@pytest.mark.parametrize("killed", ["leader", "follower1"])
+def test_a_start_does_not_wait_for_a_quorum_that_a_partition_prevents(
+    cluster: Cluster, isolated: list[str], killed: str
+) -> None:
+    cluster.isolate(*isolated)
+    cluster.kill(killed)
+    assert cluster.start() == [killed]
+    assert cuts(cluster) == [["follower1", "follower2"], ["leader"], ["leader"]]
+    cluster.heal()
+    wait_until(lambda: reaches_all(cluster), "the partition has ended")
+
+
+def test_a_partition_ends_with_a_restart_of_all_nodes(cluster: Cluster) -> None:
     cluster.isolate("follower2")
     directory = "--data-dir", str(cluster.data_dir)
     try:
-        assert main(["doctor", "--url", cluster.url("leader")]) != EXIT_DONE
-        assert "restart the whole cluster" in " ".join(capsys.readouterr().out.split())
         assert main(["restart", *directory]) == EXIT_DONE
         assert cuts(cluster) == [[], [], []]
     finally:
         main(["stop", *directory])
+
+
+def test_the_doctor_advises_what_ends_a_partition(capsys) -> None:
+    with LocalCluster(3) as store:
+        doctor = ["doctor", "--url", store.leader.url]
+        store.isolate(store.followers[0])
+        assert main(doctor) != EXIT_DONE
+        assert "LocalCluster.heal()" in " ".join(capsys.readouterr().out.split())
+        store.heal()
+        wait_until(lambda: main(doctor) == EXIT_DONE, "the doctor finds nothing wrong")
 
 
 def test_each_isolation_ends_by_itself_and_a_paused_node_learns_of_it(cluster: Cluster) -> None:

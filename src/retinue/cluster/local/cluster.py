@@ -71,9 +71,9 @@ class Cluster(FaultInjection):
     def _why_not_started(self, why_not: Callable[[str], str], name: str) -> str:
         """Why a node does not count as started yet, according to `why_not`; empty if it does.
 
-        An isolated node can reach no leader, so it counts as started once it listens.
+        A partition may leave either side without a leader or a quorum, so then a node has started once it listens.
         """
-        return self.health.why_not_listening(name) if self.network.is_isolated(name) else why_not(name)
+        return self.health.why_not_listening(name) if self.network.partitions else why_not(name)
 
     def _check_slow_start(self, names: Sequence[str] | None, deadline: HealingDeadline) -> None:
         """During a slow start, stop and forget the nodes that are no members any more.
