@@ -38,8 +38,8 @@ def keywords(code):
     ("library", "names"),
     [
         ("celery", ["task_acks_late", "task_reject_on_worker_lost", "broker_transport_options"]),
-        ("rq", ["max"]),
-        ("dramatiq", ["maintenance_chance"]),
+        ("rq", ["max", "socket_timeout"]),
+        ("dramatiq", ["maintenance_chance", "socket_timeout"]),
     ],
 )
 def test_the_settings_in_the_guide_are_those_of_the_recipes(library, names):
@@ -66,6 +66,11 @@ def test_results_retries_and_delays_through_a_leader_kill(app, retinue_cluster):
     assert app.runs()["later"][0] >= sent_s + 1, "RQ rounds down to a whole second"
     assert {name: len(runs) for name, runs in app.runs().items()} == {"plain": 1, "later": 1, "flaky": 2}
     assert app.exits_s == []
+
+
+@pytest.mark.slow
+def test_the_wait_for_a_result_outlasts_the_default_timeout_of_redis_py(app):
+    assert app.call("late", delay_s=7) == "LATE"
 
 
 @pytest.mark.slow
