@@ -45,7 +45,8 @@ class Cluster(FaultInjection):
 
         When starting all nodes, also wait until one leads and the others follow it. Raises `SettingsError` if a port is
         in use, and `ClusterError` if a node exits or does not become healthy. If one exits, the nodes that this call
-        started are stopped, and the directory keeps its earlier settings unless others run.
+        started are stopped, and the directory keeps its earlier settings unless others run. During a partition, it
+        waits only until the nodes listen.
         """
         with self.locked(), self.undoing_failed_start():
             before = cluster_state.read(self.data_dir)
