@@ -5,18 +5,13 @@ import shlex
 import signal
 import subprocess
 
-import psutil
 import pytest
 
 from retinue.cli import main
 from retinue.cluster.home import process
 from retinue.plumbing.processes import RETINUE
+from tests.cluster.embedded.programs import processes_of
 from tests.waiting import wait_until
-
-
-def serving(home) -> list[psutil.Process]:
-    """The processes that serve the home, or wait for its lock."""
-    return [each for each in psutil.process_iter(["cmdline"]) if str(home.path) in (each.info["cmdline"] or ())]
 
 
 def advice(message: str, beginning: str) -> list[str]:
@@ -38,7 +33,7 @@ def test_a_start_ends_with_advice_if_the_node_is_locked_out_or_slow(machines, mo
     assert "did not respond within 0 s" in message
     assert main(advice(message, "retinue start")[1:]) == 0  # Its process races with the one that is still starting.
     assert f"(pid {process.running(home).pid})" in machines.capsys.readouterr().err
-    wait_until(lambda: serving(home) == [process.running(home)], "the loser of the race has exited")
+    wait_until(lambda: processes_of(home.path) == [process.running(home)], "the loser of the race has exited")
 
 
 @pytest.mark.slow
