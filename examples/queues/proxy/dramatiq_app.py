@@ -11,7 +11,7 @@ from redis import Redis
 
 URL = os.environ["REDIS_URL"]
 broker = RedisBroker(url=URL, maintenance_chance=100_000)  # look for dead workers in 10 % of calls, not 0.1 %
-results = Redis.from_url(URL, socket_timeout=None)  # or the wait for a result fails after 5 s
+results = Redis.from_url(URL, socket_timeout=None)  # a result may take more than the default 5 s
 broker.add_middleware(Results(backend=RedisBackend(client=results)))
 dramatiq.set_broker(broker)
 actor = dramatiq.actor(work, store_results=True, min_backoff=500)

@@ -9,7 +9,7 @@ from rq import Queue, Retry
 from rq.job import Job
 
 REDIS_URL = URL = os.environ["REDIS_URL"]  # `rq worker --config` reads REDIS_URL.
-queue = Queue(connection=Redis.from_url(URL, socket_timeout=None))  # or the wait for a result fails after 5 s
+queue = Queue(connection=Redis.from_url(URL, socket_timeout=None))  # a result may take more than the default 5 s
 retry = Retry(max=5)  # without it, an interrupted job counts as failed
 
 
