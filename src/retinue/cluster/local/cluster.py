@@ -43,10 +43,10 @@ class Cluster(FaultInjection):
     def start(self, names: Sequence[str] | None = None, timeout_s: float = START_TIMEOUT_S) -> list[str]:
         """Start these nodes (default: all) unless running, wait until they are healthy, and return those started.
 
-        When starting all nodes, also wait until one leads and the others follow it. Raises `SettingsError` if a port is
-        in use, and `ClusterError` if a node exits or does not become healthy. If one exits, the nodes that this call
-        started are stopped, and the directory keeps its earlier settings unless others run. During a partition, it
-        waits only until the nodes listen.
+        When starting all nodes, also wait until one leads and the others follow it. During a partition, wait only until
+        the nodes listen. Raises `SettingsError` if a port is in use, and `ClusterError` if a node exits or does not
+        become healthy. If one exits, the nodes that this call started are stopped, and the directory keeps its earlier
+        settings unless others run.
         """
         with self.locked(), self.undoing_failed_start():
             before = cluster_state.read(self.data_dir)
