@@ -190,7 +190,7 @@ class CollectionTooLarge(Conflict):
 
 
 class Compacted(RetinueError):
-    """Changes that a watch needs were compacted. The node has only those after `fields["floor"]`."""
+    """The node cannot give the changes that a watch or a listing needs, only those after `fields["floor"]`."""
 
     status = 410
     title = "History gone"

@@ -9,7 +9,7 @@ import pytest
 
 from retinue.core.keyspace.table import SMALL_KEYS
 from retinue.node.driver.loading import LoadingTable
-from retinue.node.node import PAGE_EXPIRED_KEYS
+from retinue.node.listings import PAGE_EXPIRED_KEYS
 from retinue.node.reads import MAX_SNAPSHOTS
 from retinue.node.tasks import SlicedTasks
 from tests.server.resp.serving import Raw, encoded

@@ -20,9 +20,9 @@ def spinner(label: str) -> Iterator[None]:
 
 
 @contextmanager
-def key_progress(*, is_shown: bool = True) -> Iterator[Callable[[str], OnProgress | None]]:
+def key_progress() -> Iterator[Callable[[str], OnProgress | None]]:
     """Show a progress bar that counts keys. Yields a function that takes a stage's label and returns its callback."""
-    if not (is_shown and sys.stderr.isatty()):
+    if not sys.stderr.isatty():
         yield lambda _label: None
         return
     from rich.console import Console

@@ -4,19 +4,19 @@ import argparse
 import json
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import IO
 
 from retinue.cli import output
+from retinue.cli.exporting import Export, exported
 from retinue.cli.keys import add_db_option, retrying_client
 from retinue.cli.loading import Loader, count_checked
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.cli.progress import key_progress
 from retinue.cli.record_files import FAILED_EXPORT, PARTIAL_EXPORT, error_line, open_records
-from retinue.client.records import TIMEOUT_S, RecordsClient, RecordsResponse
+from retinue.client.records import TIMEOUT_S, RecordsClient
 from retinue.errors import EXIT_DONE, RetinueError
 from retinue.plumbing.processes import interruptible
-from retinue.server.backup.reading import OnProgress
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
@@ -43,15 +43,20 @@ def _records_client(parsed: argparse.Namespace) -> Iterator[RecordsClient]:
 
 
 def _export(parsed: argparse.Namespace) -> int:
-    sink = sys.stdout.buffer  # The progress bar replaces sys.stdout.
+    sink = sys.stdout.buffer
     try:
-        # On a terminal the records themselves show the progress.
-        with interruptible(), _records_client(parsed) as client, key_progress(is_shown=not sink.isatty()) as stage:
-            is_whole = _print_pages(client, parsed.prefix, sink, stage("exporting"))
+        with interruptible(), _records_client(parsed) as client, ExitStack() as kept:
+            with key_progress() as stage:
+                export = kept.enter_context(exported(client, parsed.prefix, stage("exporting")))
+            _print_records(export, sink)
     except BaseException:
         _mark_incomplete(sink, FAILED_EXPORT)
         raise
-    if not is_whole:
+    for sentence in export.left_out:
+        output.warn(sentence)
+    if export.version is not None:
+        output.note(f"The export shows version {export.version}.")
+    if export.left_out:
         _mark_incomplete(sink, PARTIAL_EXPORT)
         raise RetinueError("The export lacks the keys above, and has all others. `retinue backup` saves every key.")
     return EXIT_DONE
@@ -64,26 +69,13 @@ def _mark_incomplete(sink: IO[bytes], reason: str) -> None:
             sink.write(error_line(reason))
 
 
-def _print_pages(client: RecordsClient, prefix: str, sink: IO[bytes], progress: OnProgress | None) -> bool:
-    """Print all records with a prefix, and warn of each key that is left out.
-
-    Returns whether the export is complete.
-    """
-    page, count, is_whole = RecordsResponse([], [], ""), 0, True
-    while page.next is not None:
-        page = client.page(prefix, page.next)
-        if sink.isatty():
-            for record in page.records:
-                print(output.safe_json(json.loads(bytes(record)), indent=None))
-        elif page.records:
-            sink.write(b"\n".join(page.records) + b"\n")
-        for sentence in page.left_out:
-            output.warn(sentence)
-            is_whole = False
-        count += len(page.records)
-        if progress is not None:
-            progress(count, None)
-    return is_whole
+def _print_records(export: Export, sink: IO[bytes]) -> None:
+    if not sink.isatty():
+        sink.writelines(chunk + b"\n" for chunk in export.chunks())
+        return
+    for chunk in export.chunks():
+        for line in chunk.splitlines():
+            print(output.safe_json(json.loads(line), indent=None))
 
 
 def _load(parsed: argparse.Namespace) -> int:

@@ -27,6 +27,9 @@ class RecordsResponse(msgspec.Struct):
     records: list[msgspec.Raw]
     left_out: list[str]
     next: str | None
+    version: int | None = None
+    time_ms: int = 0
+    changed: dict[str, msgspec.Raw] = {}
 
 
 class Loaded(msgspec.Struct):
@@ -45,9 +48,10 @@ class RecordsClient:
         self._client = client
         self._cluster = ""
 
-    def page(self, prefix: str, after: str) -> RecordsResponse:
-        """Read one page of the records whose keys begin with `prefix` and sort after `after`."""
-        return self._send("GET", "/records" + query_of({"prefix": prefix, "after": after}), None, {}, RecordsResponse)
+    def page(self, prefix: str, after: str, since: int | None) -> RecordsResponse:
+        """Read a page of the records with `prefix` above `after`, and the changes after `since` to earlier ones."""
+        query = query_of({"prefix": prefix, "after": after, "since": since})
+        return self._send("GET", "/records" + query, None, {}, RecordsResponse)
 
     def load(self, records: Sequence[bytes]) -> Loaded:
         """Write records atomically, and only once even if the request is retried.

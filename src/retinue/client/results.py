@@ -45,7 +45,7 @@ class Listing:
     next: str | None
     """Pass it as `after` to continue; `None` after the last key."""
     version: int
-    """The version at which the last page was read."""
+    """The version whose state all these keys show. A watch from it misses no change."""
 
     def __iter__(self) -> Iterator[KeyValue]:
         return iter(self.items)

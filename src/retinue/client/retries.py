@@ -13,6 +13,7 @@
 | reports that the leader is in a long step      | try that node, and extend the default timeout             |
 | is stale, for a watch                          | try the others once; if none is better, use its response  |
 | does not know the token                        | try the others once, because it may have missed its entry |
+| has compacted the changes that a read needs    | try the others once, because each has its own history     |
 | is overloaded                                  | retry the same node after a backoff                       |
 | refuses for any other reason                   | raise the error                                           |
 
@@ -48,6 +49,7 @@ from retinue.core.origin import supersedes
 from retinue.errors import (
     NOT_WRITTEN,
     UNKNOWN,
+    Compacted,
     ConditionFailed,
     Conflict,
     DiskLowError,
@@ -122,7 +124,7 @@ class _Round(msgspec.Struct):
     unlisted_leader: RetinueError | None = None
     """An error that names a leader to which the token must not be sent."""
     rejection: RetinueError | None = None
-    """An error returned by a node of another cluster, or by one that does not know the token."""
+    """An error returned by a node of another cluster, by one that does not know the token, or that lacks history."""
     no_service: RetinueError | None = None
     """The error of a running node that has no leader, or cannot serve. It is more informative than `Unreachable`."""
     has_response: bool = False
@@ -138,8 +140,8 @@ class _Round(msgspec.Struct):
     def raise_if_hopeless(self, refusal: RetinueError | None, in_doubt: bool) -> None:
         """Raise an error if another round of attempts would be useless.
 
-        That is so after a `refusal`, an error that no retry would change. It is also so after a node's `rejection` of
-        the client's cluster or token, unless a leader has responded.
+        That is so after a `refusal`, an error that no retry would change. It is also so after a node's `rejection`,
+        unless a leader has responded.
         """
         if error := refusal or (None if self.leader_error else self.rejection):
             raise _final(error, in_doubt)
@@ -334,7 +336,7 @@ class Retries(NodeChoice):
         if _is_foreign(error, cluster):
             this_round.rejection = error
             return not supersedes(str(error.fields["cluster"]), cluster)
-        if isinstance(error, Unauthorized) and self._has_token:
+        if isinstance(error, Compacted) or (isinstance(error, Unauthorized) and self._has_token):
             this_round.rejection = this_round.rejection or error
             return True
         if isinstance(error, (NoLeader, NotServing, NotLeader)) and not error.fields.get("leader"):

@@ -8,7 +8,7 @@ from retinue.core.lease import RENEW_MS
 from retinue.core.standing import ExclusionReason
 from retinue.errors import NotServing, Overloaded
 from retinue.node.driver.driver import Driver
-from retinue.node.refusals import read_error, unconfirmed
+from retinue.node.refusals import not_leader, read_error, unconfirmed
 from retinue.node.requests import CoreRead
 from retinue.node.versions import check_not_before_restore, wait_until_trusted
 from retinue.node.view import ClusterView
@@ -16,7 +16,7 @@ from retinue.plumbing import clock
 
 POLL_S = 0.02
 MAX_SNAPSHOTS = 4
-"""A dump of a large table waits while this many snapshots are read, because each of them slows every write."""
+"""A dump or a streamed listing of a large table waits while this many snapshots are read: each slows all writes."""
 _STALE = "This node is cut off from a leader that can write, or far behind it, so it may have old values: use another."
 
 
@@ -75,6 +75,38 @@ class ReadWaits:
         check_not_before_restore(self._driver.replica, version)
         await wait_until_trusted(self._driver, version)
 
+    async def wait_for_state(self, level: str | None) -> None:
+        """Wait until the trusted state may be read at a level of `Node.read`. Raises `NotLeader` and `NotServing`."""
+        self._cluster.refuse_if_shut_out()
+        if level in ("committed", "strong"):
+            self.check_committed_list()
+        if level != "local":
+            await (self.confirm_leadership() if level == "strong" else self.wait_until_readable())
+            if level is not None or self._replica.leadership is not None:
+                await self._trust_committed()
+
+    async def _trust_committed(self) -> None:
+        """Wait until the trusted prefix is durable, and has all that this leader has committed out of order."""
+        self.check_committed_list()
+        assert self._replica.leadership is not None
+        await self.wait_until_trusted(max(self._replica.leadership.committed, default=0))
+        await self._driver.synced()
+
+    def check_committed_list(self) -> None:
+        """Check that this node can list the committed keys.
+
+        Raises `NotLeader` on a follower, and `NotServing` on a leader that cannot list them yet.
+        """
+        self._cluster.refuse_if_shut_out()
+        if self._replica.leadership is None:
+            raise not_leader("a committed list", self._cluster.leader_url())
+        self.refuse_unrecovered()
+
+    def refuse_unrecovered(self) -> None:
+        """Raise `NotServing` on a leader that does not know yet what is committed."""
+        if not self._replica.serving:
+            raise read_error(Reason.RECOVERING, self._cluster.leader_url())
+
     async def confirm_leadership(self) -> None:
         """Wait until followers have confirmed that this node leads. Raises as a strong read does."""
         await self.submit(StrongRead(0, "", self._driver.now_ms + self._driver.settings.write_timeout_ms))
@@ -94,7 +126,9 @@ class ReadWaits:
         deadline_ms = self._driver.now_ms + self._driver.settings.write_timeout_ms
         while len(self._driver.replica.log.rows.live_snapshots()) >= MAX_SNAPSHOTS:
             if self._driver.now_ms >= deadline_ms:
-                raise Overloaded(f"{MAX_SNAPSHOTS} clients or replicas are reading all keys: retry, or list /kv.")
+                raise Overloaded(
+                    f"{MAX_SNAPSHOTS} clients or replicas are reading all keys: retry, or list /kv page by page."
+                )
             await asyncio.sleep(POLL_S)
             if after_pause is not None:
                 await after_pause()

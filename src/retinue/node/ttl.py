@@ -54,3 +54,9 @@ def read_time(replica: Replica, key: str, at_ms: int) -> int:
     if row is not None and 0 < row.expires_ms <= at_ms and is_pinned(replica, key, row):
         return row.expires_ms - 1
     return at_ms
+
+
+def expired_until_ms(replica: Replica) -> int:
+    """The latest time up to which every value counts as expired now: the present, unless an older value `is_pinned`."""
+    at_ms, reads = now_ms(), () if replica.leadership is None else replica.leadership.commit_order.reads.values()
+    return min([read_time(replica, key, at_ms) for each in reads for key in each], default=at_ms)

@@ -6,7 +6,8 @@ lists, one collection would touch every key.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import chain, takewhile
 from typing import Any
 
 CHUNK = 256
@@ -52,13 +53,18 @@ class SortedKeys:
 
     def among(self, prefix: str, after: str | None) -> Iterator[str]:
         """The keys with `prefix` above `after`, in order. The index must not change while they are read."""
-        start = prefix if after is None else max(prefix, after + "\0")
+        return takewhile(lambda key: key.startswith(prefix), self.within([(prefix, None)], after))
+
+    def within(self, ranges: Iterable[tuple[str, str | None]], after: str | None) -> Iterator[str]:
+        """The keys above `after` in these ranges, each of which is its first key and the one after it, or `None`."""
+        for first, end in ranges:
+            keys = chain.from_iterable(self._sorted_from(first if after is None else max(first, after + "\0")))
+            yield from keys if end is None else takewhile(end.__gt__, keys)
+
+    def _sorted_from(self, start: str) -> Iterator[list[str]]:
         for index in range(bisect_right(self._starts, start) - 1, len(self._chunks)):
             keys = sorted(self._chunks[index])
-            for key in keys[bisect_left(keys, start) :]:
-                if not key.startswith(prefix):
-                    return
-                yield key
+            yield keys[bisect_left(keys, start) :]
 
     def release(self) -> Iterator[None]:
         """A task that frees the keys, one chunk in each slice. The index is unusable afterwards."""

@@ -16,8 +16,8 @@ import struct
 import weakref
 from abc import abstractmethod
 from bisect import bisect_left, bisect_right
-from collections.abc import Generator, Iterable, Iterator, Mapping
-from itertools import chain, filterfalse, islice, takewhile
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from itertools import chain, filterfalse, islice
 from typing import Any
 
 import msgspec
@@ -75,6 +75,11 @@ _PACKED_BYTES = 256  # Each read copies a packed value, even to check that it ex
 _OVERWRITE_MIN_KEYS = 6  # With fewer keys, `_overwrite` gains less than its exception may cost.
 
 _Stored = Row | bytes
+
+type Ranges = Sequence[tuple[str, str | None]]
+"""Ranges of names, in order. Each is its first name and the name after it, or `None` for no end."""
+
+ALL_NAMES: Ranges = [("", None)]
 
 
 def place_of(key: str) -> int:
@@ -263,19 +268,19 @@ class Table(_Rows):
 
     def sorted_keys(self, prefix: str = "", after: str | None = None) -> Iterator[str]:
         """The keys with `prefix` above `after`, in order, until the next write. `sort` a large table first."""
+        return self.order.among(prefix, after)
+
+    @property
+    def order(self) -> SortedKeys:
+        """The ordered index. If `sort` has not completed it, that is done at once."""
         for _ in self.sort():
             pass
         assert self._order is not None
-        return self._order.among(prefix, after)
+        return self._order
 
-    def keys_in(self, ranges: Iterable[tuple[str, str | None]], after: str | None = None) -> Iterator[str]:
+    def keys_in(self, ranges: Ranges, after: str | None = None) -> Iterator[str]:
         """The names in the ranges of a `Database` that are above `after`, in order. Internal names are left out."""
-        for start, end in ranges:
-            if after is not None and after >= start:
-                keys = self.sorted_keys("", after)
-            else:
-                keys = chain([start] if start in self else (), self.sorted_keys("", start))
-            yield from filterfalse(is_internal, keys if end is None else takewhile(end.__gt__, keys))
+        return filterfalse(is_internal, self.order.within(ranges, after))
 
     def keys_of(self, database: Database, prefix: bytes = b"") -> Iterator[str]:
         """The names of a database's keys: at least those of the keys with `prefix`, and possibly others.
@@ -584,11 +589,15 @@ class TableSnapshot(_Rows):
             self._drained_shards = shard + 1
             self._old.pop(shard, None)
 
-    def sorted_pages(self) -> Iterator[list[tuple[str, Row]]]:
-        """All rows by key, in pages that may be empty. The table may change between pages. Raises `TableReplaced`."""
+    def sorted_pages(self, ranges: Ranges = ALL_NAMES, after: str = "") -> Iterator[list[tuple[str, Row]]]:
+        """The rows in these ranges above `after`, by key, in pages that may be empty. Raises `TableReplaced`.
+
+        The table may change between pages.
+        """
+        self._after = after
         while True:
             self._check()
-            sources = self._table.sorted_keys("", self._after), self._deleted.among("", self._after)
+            sources = self._table.order.within(ranges, self._after), self._deleted.within(ranges, self._after)
             keys = sorted({key for source in sources for key in islice(source, PAGE_KEYS)})[:PAGE_KEYS]
             if not keys:
                 return

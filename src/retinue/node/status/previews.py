@@ -220,7 +220,7 @@ async def page(
     node: Node, db: int, prefix: str, after: str | None, limit: int, without: Set[str] = frozenset()
 ) -> PreviewPage:
     """The newest keys with `prefix` above `after`, except those with the few names in `without`."""
-    await node.sort_keys()
+    await node.listings.sort_keys()
     await _wait_until_durable(node)
     database, wanted = node.names.databases[db], unescaped(prefix)
     ranges = database.ranges(wanted)
@@ -229,7 +229,7 @@ async def page(
     after_name = None if after is None else _name_of(node, database, after)
     log = node.replica.log
     spare = len(without) + min(len(log.versions_of), limit)  # An untrusted entry may delete a key of the page.
-    found = node.page_in(ranges, after_name, limit + spare, math.inf)
+    found = node.listings.page_in(ranges, after_name, limit + spare, math.inf)
     untrusted = [
         name
         for name in database.among(log.versions_of.keys() - log.hidden_names())

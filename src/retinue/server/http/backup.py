@@ -10,7 +10,7 @@ from retinue.client.exchange import JSON_LINES
 from retinue.client.session import version_of
 from retinue.core.keyspace.collection import HASH
 from retinue.core.keyspace.table import TableReplaced
-from retinue.node.node import next_page
+from retinue.node.listings import next_page
 from retinue.server.backup.format import Encoder
 from retinue.server.http.responses import streamed
 from retinue.server.http.schemas import BackupQuery

@@ -14,7 +14,8 @@ from starlette.responses import Response
 
 from retinue.core.entries import Change, CollectionRow, Encoding, Kind
 from retinue.errors import BadRequest
-from retinue.node.node import OWN_COPY, Node, next_page
+from retinue.node.listings import next_page
+from retinue.node.node import OWN_COPY, Node
 from retinue.server.http.collections import digests, type_of
 from retinue.server.http.expiry import ttl_ms
 from retinue.server.http.keys import delete_one, read_one, read_response, write_one
@@ -85,7 +86,7 @@ async def get_dump(request: NodeRequest) -> Response:
 
 async def _all_rows(request: NodeRequest, opening: bytes, closing: bytes) -> Response:
     db = request.query(DumpQuery).get("db", 0)
-    chunks = _chunks(request.node, opening, await request.node.dump(None if db == "all" else db), closing)
+    chunks = _chunks(request.node, opening, await request.node.listings.dump(None if db == "all" else db), closing)
     return await streamed(request, chunks, "application/json")
 
 

@@ -191,7 +191,7 @@ class Forwarder:
         headers = {name.decode("latin-1"): text.decode("latin-1") for name, text in request.headers.items()}
         headers = {name: text for name, text in headers.items() if name not in _NOT_IN_REQUEST}
         if request.route is not None and request.route.query is ListQuery:
-            headers["accept"] = "application/json"  # A stream of lines is forwarded page by page.
+            headers["accept"] = "application/json"  # Of a stream of lines, only the first page is forwarded.
         # The leader's address may belong to a node of another cluster by now.
         return headers | {"retinue-forward": "no", "retinue-cluster": self._node.cluster.cluster_id}
 

@@ -1,6 +1,8 @@
 """The list route: keys and values in key order, as one page or as a stream of lines."""
 
 import asyncio
+import logging
+import sys
 from collections.abc import AsyncGenerator, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -9,6 +11,9 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from retinue.core.entries import CollectionRow, Row
+from retinue.core.keyspace.table import TableReplaced
+from retinue.errors import BadRequest
+from retinue.node.listings import Pages, next_page
 from retinue.server.http.collections import count_of, type_of
 from retinue.server.http.keys import VARY, default_level, session_of
 from retinue.server.http.responses import LINES, JsonResponse, encode_json, streamed
@@ -18,6 +23,8 @@ from retinue.server.http.values import json_from_stored
 if TYPE_CHECKING:
     from retinue.server.http.requests import NodeRequest
 
+log = logging.getLogger(__name__)
+
 PAGE_DEFAULT = 100
 
 
@@ -26,15 +33,14 @@ class _ForwardedPage(msgspec.Struct):
 
     items: Sequence[msgspec.Raw]
     next: str | None
+    version: int
 
 
 async def list_keys(request: NodeRequest) -> Response:
     """List keys and values in key order: one page, or all of them as newline-delimited JSON."""
     query = request.query(ListQuery)
     if request.prefers(LINES):
-        # Read the first page now: once the stream has started, it cannot return an error status.
-        first = await _page_of_stream(request, {"limit": PAGE_LIMIT} | query)
-        response = await streamed(request, _lines(request, first, query), LINES)
+        response = await _stream(request, query)
     else:
         response = JsonResponse(await _page(request, {"limit": PAGE_DEFAULT} | query))
     response.raw_headers.append(VARY)
@@ -56,8 +62,12 @@ async def join_session(request: NodeRequest, query: dict[str, Any]) -> str | Non
 
 async def _page(request: NodeRequest, query: dict[str, Any]) -> PageAnswer:
     level = await join_session(request, query)
-    page = await request.node.scan(query.get("prefix", ""), query.get("after"), query["limit"], level, request.db)
-    return PageAnswer([item_of(key, row) for key, row in page.items], page.next, page.version)
+    prefix, after, since = query.get("prefix", ""), query.get("after"), query.get("since")
+    page = await request.node.listings.scan(prefix, after, query["limit"], level, request.db, since)
+    answer = PageAnswer([item_of(key, row) for key, row in page.items], page.next, page.version, page.time_ms)
+    if since is not None:
+        answer.changed = {key: None if row is None else item_of(key, row) for key, row in page.changed.items()}
+    return answer
 
 
 def item_of(key: str, row: Row) -> ItemAnswer:
@@ -68,26 +78,48 @@ def item_of(key: str, row: Row) -> ItemAnswer:
     return ItemAnswer(key, value, row.version, encoding, row.expires_ms or UNSET)
 
 
-async def _page_of_stream(request: NodeRequest, query: dict[str, Any]) -> PageAnswer | _ForwardedPage:
-    """Read one page of a streamed listing: from this node, or from the leader if this node forwards."""
+async def _stream(request: NodeRequest, query: dict[str, Any]) -> Response:
+    """Stream one item per line, all as of the version in the header `Retinue-Version`.
+
+    Most listings end with their first page. For a longer one, that page only settles the read level: the stream comes
+    from a snapshot of this node, which is at least as new. So a follower's stream outlasts its leader.
+    """
+    if "since" in query:
+        raise BadRequest("A stream of lines has no earlier pages: omit since, or ask for application/json.")
+    node, limit = request.node, query.get("limit")
+    first = await _first_page(request, {"limit": PAGE_LIMIT} | query)
+    if first.next is None or len(first.items) == limit:
+        response, version = Response(_lines(first.items), media_type=LINES), first.version
+    else:
+        await node.wait_until_trusted(first.version)
+        pages, version = await node.listings.stream(query.get("prefix", ""), query.get("after"), request.db)
+        response = await streamed(request, _chunks(request, pages, limit or sys.maxsize), LINES)
+    response.raw_headers.append((b"retinue-version", b"%d" % version))
+    return response
+
+
+async def _first_page(request: NodeRequest, query: dict[str, Any]) -> PageAnswer | _ForwardedPage:
+    """Read the first page of a streamed listing: from this node, or from the leader if this node forwards."""
     if (forwarder := request.app.forwarder) is None or not forwarder.takes_read(request):
         return await _page(request, query)
     received = await forwarder.read(request, "GET", query)
     return msgspec.json.decode(received.checked().body, type=_ForwardedPage)
 
 
-async def _lines(
-    request: NodeRequest, page: PageAnswer | _ForwardedPage, query: dict[str, Any]
-) -> AsyncGenerator[bytes]:
-    """Stream one item per line, from `page` on. Each page is consistent; writes may happen between pages."""
-    limit = query.get("limit")
-    while True:
-        if page.items:
-            yield b"\n".join(map(encode_json, page.items)) + b"\n"
-        if limit is not None:
-            limit -= len(page.items)
-        if page.next is None or limit == 0:
-            return
-        # Yield to other requests, even if this client reads fast.
-        await asyncio.sleep(0)
-        page = await _page_of_stream(request, query | {"after": page.next, "limit": limit or PAGE_LIMIT})
+async def _chunks(request: NodeRequest, pages: Pages, limit: int) -> AsyncGenerator[bytes]:
+    """Encode the first `limit` keys as lines. Other requests run between the chunks, even if the client reads fast."""
+    try:
+        while limit and (page := next(pages, None)) is not None:
+            rows = iter(page)
+            while chunk := next_page(rows, limit):
+                yield _lines([item_of(key, row) for key, row in chunk])
+                limit -= len(chunk)
+                await asyncio.sleep(0)
+            await asyncio.sleep(0)
+    except TableReplaced:
+        log.warning("A streamed listing was aborted, because a flush or a snapshot has replaced all keys.")
+        request.connection.transport.close()  # Closing keeps the client from taking the response for complete.
+
+
+def _lines(items: Sequence[object]) -> bytes:
+    return b"\n".join([*map(encode_json, items), b""])

@@ -43,7 +43,7 @@ async def get_many(request: NodeRequest) -> Response:
     if len(keys) > settings.batch_limit:
         raise InvalidValue(f"One read may have at most {settings.batch_limit} keys (batch_limit): read fewer at once.")
     await node.wait_for_state(await join_session(request, query))
-    rows, version = node.rows_of([checked_key(key) for key in keys], request.db)
+    rows, version = node.listings.rows_of([checked_key(key) for key in keys], request.db)
     limit_bytes = max(settings.batch_limit_bytes, node.limits.value_bytes)
     if sum(row.size_bytes for row in rows if row is not None) > limit_bytes:
         raise TooLarge(f"The values of these keys have more than {limit_bytes} bytes: read fewer keys at once.")
@@ -59,13 +59,10 @@ def _whole_item(key: str, row: Row) -> ItemAnswer:
 
 
 async def count(request: NodeRequest) -> Response:
-    """Count the keys that begin with a prefix."""
+    """Count the keys that begin with a prefix, at one version."""
     query = request.query(CountQuery)
     await request.node.wait_for_state(await join_session(request, query))
-    total = 0
-    async for names in _pages(request, query.get("prefix", "")):
-        total += len(names)
-    return JsonResponse(CountAnswer(total))
+    return JsonResponse(CountAnswer(*await request.node.listings.count(query.get("prefix", ""), request.db)))
 
 
 async def delete_prefix(request: NodeRequest) -> Response:
@@ -92,8 +89,9 @@ async def _pages(request: NodeRequest, prefix: str) -> AsyncGenerator[list[str]]
     """Yield the names of the keys with a prefix, page by page. Other requests run between the pages."""
     node, after = request.node, None
     while True:
-        await node.sort_keys()
-        page = node.page_in(node.names.databases[request.db].text_ranges(prefix), after, _LISTED_KEYS, math.inf)
+        await node.listings.sort_keys()
+        ranges = node.names.databases[request.db].text_ranges(prefix)
+        page = node.listings.page_in(ranges, after, _LISTED_KEYS, math.inf)
         yield [name for name, _ in page.items]
         if (after := page.next) is None:
             return

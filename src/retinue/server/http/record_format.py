@@ -88,13 +88,20 @@ def record_limit_bytes(value_limit_bytes: int) -> int:
     return ESCAPE_FACTOR * max(value_limit_bytes, COLLECTION_BYTES) + ELEMENT_LIMIT * _FRAME_BYTES + ENVELOPE_BYTES
 
 
+def is_too_large(row: Row) -> bool:
+    """Whether a row has a collection that is certain to fit into no record."""
+    return isinstance(row, CollectionRow) and (
+        count_of(row) > ELEMENT_LIMIT or row.collection.own_bytes > COLLECTION_BYTES
+    )
+
+
 def record_of(key: str, row: Row) -> Record | None:
     """The record of a row, or `None` for a collection that is too large."""
     expires_ms = row.expires_ms or None
     if not isinstance(row, CollectionRow):
         value, encoding = json_from_stored(row.value, row.encoding)
         return Record(key, value, encoding or None, expires_ms=expires_ms)
-    if count_of(row) > ELEMENT_LIMIT or row.collection.own_bytes > COLLECTION_BYTES:
+    if is_too_large(row):
         return None
     if row.encoding != STREAM:
         return Record(key, elements_of(row), type=type_of(row), expires_ms=expires_ms)

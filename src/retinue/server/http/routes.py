@@ -163,7 +163,7 @@ ROUTES: tuple[HttpRoute, ...] = (
         one_key=True,
     ),
     _write("POST", "/update/{key}", updates.update, Annotated[schemas.ValueBody, schemas.IS_VALUE], one_key=True),
-    _read("/kv", lists.list_keys, schemas.PageAnswer, query=schemas.ListQuery),
+    _read("/kv", lists.list_keys, schemas.PageAnswer, query=schemas.ListQuery, errors=(410,)),
     _read("/count", many.count, schemas.CountAnswer, query=schemas.CountQuery),
     HttpRoute(
         "POST",
@@ -179,7 +179,7 @@ ROUTES: tuple[HttpRoute, ...] = (
     HttpRoute(
         "DELETE", "/kv", Role.WRITE, many.delete_prefix, schemas.ReceiptAnswer, schemas.PrefixQuery, errors=(422, 504)
     ),
-    _read("/records", records.list_records, records.RecordPage, query=records.RecordsQuery),
+    _read("/records", records.list_records, records.RecordPage, query=records.RecordsQuery, errors=(410,)),
     HttpRoute(
         "POST",
         "/records",

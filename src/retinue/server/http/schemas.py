@@ -41,6 +41,13 @@ Tag = Annotated[str, Meta(pattern=r'^(W/)?"?[0-9]{1,19}(-[0-9]{1,19})?"?$')]
 Since = Annotated[
     int, Meta(ge=0, le=2**63 - 1, description="Changes after this version; by default those from now on.")
 ]
+PreviousVersion = Annotated[
+    int, Meta(ge=0, le=2**63 - 1, description="The `version` of the previous page, to get the field `changed`.")
+]
+PageTime = Annotated[
+    int, Meta(ge=0, description="A key of an earlier page is absent if its `expires_ms` is not above this timestamp.")
+]
+IS_CHANGES = Meta(description="The keys up to `after` that were written after `since`; null if a key is now absent.")
 Duration = Annotated[float, Meta(ge=0)]
 NodeRole = Literal["leader", "follower"]
 Encoding = Literal["base64"] | None
@@ -159,6 +166,7 @@ class ListQuery(DatabaseQuery):
 
     prefix: Maybe[str] = UNSET
     after: Maybe[str] = UNSET
+    since: Maybe[PreviousVersion] = UNSET
     limit: Maybe[Annotated[int, Meta(ge=1, le=PAGE_LIMIT)]] = UNSET
     read: Maybe[ReadLevel] = UNSET
     min_version: Maybe[Session] = UNSET
@@ -348,11 +356,13 @@ class FoundAnswer(msgspec.Struct):
 
 
 class PageAnswer(msgspec.Struct):
-    """A page of keys as of `version`. Pass `next` as `after` to get the following page."""
+    """A page of keys as of `version`. For the following page, pass `next` as `after`, and `version` as `since`."""
 
     items: list[ItemAnswer]
     next: str | None
     version: Count
+    time_ms: PageTime
+    changed: Maybe[Annotated[dict[str, ItemAnswer | None], IS_CHANGES]] = UNSET
 
 
 class ItemsAnswer(msgspec.Struct):
@@ -363,9 +373,10 @@ class ItemsAnswer(msgspec.Struct):
 
 
 class CountAnswer(msgspec.Struct):
-    """The number of keys."""
+    """The number of keys as of `version`."""
 
     count: Count
+    version: Count
 
 
 class ChangeAnswer(msgspec.Struct):
@@ -540,6 +551,7 @@ class ProblemBody(msgspec.Struct):
     cluster: Maybe[str] = UNSET
     last_version: Maybe[Count] = UNSET
     floor: Maybe[Count] = UNSET
+    may_hide_deletions: Maybe[bool] = UNSET
     role: Maybe[NodeRole] = UNSET
     lag: Maybe[Lag] = UNSET
     shut_out: Maybe[str | None] = UNSET

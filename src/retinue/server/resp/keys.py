@@ -5,6 +5,7 @@ import re
 import secrets
 import time
 from collections.abc import Callable, Generator, Iterable
+from contextlib import suppress
 from functools import partial
 from itertools import islice, repeat, takewhile
 from typing import TYPE_CHECKING
@@ -256,22 +257,33 @@ class View:
             has_wrapped = has_wrapped or not cursor
         return None
 
-    def pages(self, prefix: bytes) -> Generator[list[str]]:
-        """Yield the name of each key with `prefix` once, and some others, in pages.
+    def read_names(self, prefix: bytes, reply: Callable[[Iterable[list[str]]], ReplyTask]) -> ReplyTask:
+        """Build a reply from the names of the keys with `prefix`, and some others, as of one instant and in pages.
 
-        The pages are empty while the ordered index is being built.
+        Unless one page has them all, they come from a snapshot.
         """
-        untrusted = dict.fromkeys(filter(self._exists, self._untrusted()))
-        yield list(untrusted)
-        after: str | None = None
-        while self._rows.count_of(self.database):
-            while not self._rows.is_sorted:
-                yield from ([] for _ in self._rows.sort())
-            page = list(islice(self._rows.keys_in(self.database.ranges(prefix), after), KEYS_PER_SLICE))
-            if not page:
-                return
-            after = page[-1]
-            yield [key for key in page if key not in untrusted and self._exists(key)]
+        while True:
+            yield from self._sort()
+            rows, ranges = self._rows, self.database.ranges(prefix)
+            names = list(islice(rows.keys_in(ranges), KEYS_PER_SLICE)) if rows.count_of(self.database) else []
+            if len(names) < KEYS_PER_SLICE:
+                page = list(filter(self._exists, dict.fromkeys(self._untrusted() + names)))
+                yield from self.until_durable()
+                return (yield from reply([page]))
+            with suppress(TableReplaced):  # After a flush or a snapshot, the listing begins again.
+                return (yield from self._node.listings.queue.in_order(self._read_snapshot(prefix, reply)))
+
+    def _read_snapshot(self, prefix: bytes, reply: Callable[[Iterable[list[str]]], ReplyTask]) -> ReplyTask:
+        yield from self._sort()
+        self._untrusted()  # Raises on a leader that does not know what is committed.
+        pages = self._node.listings.committed(self.database.ranges(prefix))
+        yield from self.until_durable()
+        return (yield from reply([name for name, _ in page] for page in pages))
+
+    def _sort(self) -> Generator[None]:
+        """Build the ordered index, unless this database is empty."""
+        while self._rows.count_of(self.database) and not self._rows.is_sorted:
+            yield from self._rows.sort()
 
     def page(self, cursor: int, count: int, most_passed: int = PASSED_KEYS) -> tuple[int, list[str]]:
         """Return the next cursor (0 at the end), and about `count` keys from `cursor` on, which may not all exist.
@@ -409,9 +421,13 @@ def count_many(view: View, raw_keys: list[bytes]) -> ReplyTask:
 
 def find_all(view: View, pattern: Pattern) -> ReplyTask:
     """The reply to KEYS."""
+    return view.read_names(pattern.prefix, partial(_matching, view, pattern))
+
+
+def _matching(view: View, pattern: Pattern, pages: Iterable[list[str]]) -> ReplyTask:
     encoded: list[bytes] = []
     count = size_bytes = 0
-    for page in view.pages(pattern.prefix):
+    for page in pages:
         matching = yield from pattern.among([*map(view.key_of, page)])
         encoded.append(b"".join(map(bulk, matching)))
         count += len(matching)

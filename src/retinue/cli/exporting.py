@@ -1,0 +1,105 @@
+"""Reads the records of an export at one version. They wait on the disk, because a later page may change them."""
+
+import heapq
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+
+import msgspec
+
+from retinue.client.listing import ATTEMPTS, outlived
+from retinue.client.records import RecordsClient, RecordsResponse
+from retinue.errors import Compacted, RetinueError
+from retinue.server.backup.reading import OnProgress
+
+_SCHEMA = """
+PRAGMA journal_mode = OFF;
+CREATE TABLE pages (after TEXT, last_key TEXT, lines BLOB);
+CREATE TABLE changes (key TEXT PRIMARY KEY, line BLOB);
+"""
+
+_NULL = b"null"
+
+
+class _Head(msgspec.Struct, gc=False):
+    """The fields of a record that decide whether, and where, an export has it."""
+
+    key: str
+    expires_ms: int = 0
+
+
+_decode_head = msgspec.json.Decoder(_Head).decode
+
+
+class Export:
+    """The pages of an export that have arrived, and the changes to them, in an empty temporary database."""
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._database = database
+        database.executescript(_SCHEMA)
+        self.left_out: dict[str, None] = {}
+        """The sentences on the keys that no record can hold, in order."""
+        self.version: int | None = 0
+        """The version that the records show; `None` if a node of release 0.34 has served a page, which names none."""
+        self._time_ms = 0
+
+    def read(self, client: RecordsClient, prefix: str, progress: OnProgress | None) -> None:
+        """Read all pages. Raises `Compacted` if the leader cannot give the changes between two of them."""
+        after: str | None = ""
+        since, count = None, 0
+        while after is not None:
+            page = client.page(prefix, after, since)
+            self._add(after, page)
+            after, since, count = page.next, page.version, count + len(page.records)
+            if progress is not None:
+                progress(count, None)
+
+    def _add(self, after: str, page: RecordsResponse) -> None:
+        self._database.execute("INSERT INTO pages VALUES (?, ?, ?)", (after, page.next, b"\n".join(page.records)))
+        changes = ((key, bytes(record)) for key, record in page.changed.items())
+        self._database.executemany("REPLACE INTO changes VALUES (?, ?)", changes)
+        self.left_out |= dict.fromkeys(page.left_out)
+        self.version, self._time_ms = None if self.version is None else page.version, page.time_ms
+
+    def chunks(self) -> Iterator[bytes]:
+        """The records in the order of their keys. Each chunk is one or more lines, without the last line break."""
+        for after, last_key, lines in self._database.execute("SELECT * FROM pages ORDER BY rowid"):
+            within = "FROM changes WHERE key > ? AND key <= ?"
+            bounds = after, b"" if last_key is None else last_key  # SQLite sorts a blob after every text.
+            changed = {key for (key,) in self._database.execute(f"SELECT key {within}", bounds)}
+            if changed or b'"expires_ms":' in lines:
+                changes = self._database.execute(f"SELECT line {within} AND line != ? ORDER BY key", (*bounds, _NULL))
+                yield from self._merged(lines.splitlines(), changed, changes)
+            elif lines:
+                yield lines
+
+    def _merged(self, lines: list[bytes], changed: set[str], changes: Iterator[tuple[bytes]]) -> Iterator[bytes]:
+        """The lines of a page, with the `changed` keys replaced by their `changes`, and without expired values."""
+        kept = [(head, line) for line in lines if (head := _decode_head(line)).key not in changed]
+        replacements = ((_decode_head(line), line) for (line,) in changes)
+        for head, line in heapq.merge(kept, replacements, key=lambda record: record[0].key):
+            if not 0 < head.expires_ms <= self._time_ms:
+                yield line
+
+
+@contextmanager
+def exported(client: RecordsClient, prefix: str, progress: OnProgress | None) -> Iterator[Export]:
+    """Read all records with a prefix, and keep them for the block. An export that outlives the history begins again."""
+    try:
+        for attempt in range(1, ATTEMPTS + 1):
+            # SQLite keeps a database without a name in a private file that no path leads to, and caches 2 MB of it.
+            with closing(sqlite3.connect("")) as database:
+                export = Export(database)
+                try:
+                    export.read(client, prefix, progress)
+                except Compacted as error:
+                    if attempt == ATTEMPTS:
+                        raise outlived(error) from None
+                else:
+                    yield export
+                    return
+    except sqlite3.OperationalError as error:
+        raise RetinueError(
+            f"The export cannot keep its records in a temporary file ({error}): set TMPDIR to a folder with room for "
+            "all of them."
+        ) from None
