@@ -103,22 +103,6 @@ def test_the_reconnects_of_a_resumed_watch_repeat_nothing(nodes) -> None:
             assert keys(islice(changes, 1)) == "c"
 
 
-def test_writes_between_two_pages_are_yielded_in_order_despite_the_timeout(client: Client, leader, monkeypatch) -> None:
-    monkeypatch.setattr("retinue.client.watching.PAGE_SIZE", 2)
-    client.batch(dict.fromkeys(["a/a", "a/b", "a/c", "a/d"], 0))
-    page, seen = client._router.page, []
-
-    def page_after_writes(prefix, after, *rest):
-        if after:
-            for key in ("a/a", "a/d"):
-                leader("PUT", f"/kv/{key}", {"value": 1}).checked()
-        return page(prefix, after, *rest)
-
-    monkeypatch.setattr(client._router, "page", page_after_writes)
-    seen.extend((change.key, change.value) for change in client.watch("a/", timeout=0, on_listed=seen.append))
-    assert seen == [("a/a", 0), ("a/b", 0), ("a/c", 0), ("a/a", 1), ("a/d", 1), leader.last_version]
-
-
 def test_no_difference_of_a_second_listing_is_a_position_with_a_gap(nodes) -> None:
     settings = {"followers": (), "write_quorum": 0, "log_retention": 20}
     nodes.start(0, **settings)
@@ -182,19 +166,21 @@ def test_only_the_versions_in_the_history_are_positions(client: Client, until_en
         until_end(since=oldest - 1)
 
 
-def test_a_watch_resumes_at_the_snapshot_that_a_follower_has_loaded(nodes) -> None:
+@pytest.mark.main
+def test_a_watch_that_resumes_at_a_snapshot_skips_no_deletion(nodes) -> None:
     nodes.settings["history_s"] = 1
     nodes.start(1, 0)
     with Client(nodes.url(0)) as client:
         client.put("a/a", 1)
-        version = client.batch({"a/b": 1, "a/c": 1, "a/d": 1}).version
+        version = client.batch({"a/b": 1}, ["a/a"]).version
         wait_until(lambda: nodes.status(0)["floor"] == version - 1)
         nodes.start(2)
         wait_until(lambda: nodes.status(2)["floor"] == version)
-        client.delete("a/c")
-        client.put(END, 1)
-        wait_until(lambda: nodes.status(2)["trusted"] == version + 2)
-    assert keys(blocking(nodes.url(2), since=version)) == keys(asynchronous(nodes.url(2), since=version)) == "bdC"
+    with Client([nodes.url(2), nodes.url(0)]) as client:
+        assert keys(islice(client.watch("a/", since=version), 2)) == "bA"
+    for watch in (blocking, asynchronous):
+        with pytest.raises(Compacted):
+            watch(nodes.url(2), since=version)
 
 
 def test_a_watch_begins_at_a_flush_that_is_too_large_to_report(client: Client, leader: Served) -> None:

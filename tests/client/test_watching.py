@@ -2,8 +2,8 @@
 
 import asyncio
 from collections.abc import Callable, Generator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from itertools import count
 from typing import Any
 
 import pytest
@@ -12,7 +12,6 @@ import uvloop
 from retinue import AsyncClient, Client
 from retinue.client.watching import KeyChange
 from retinue.errors import Compacted, Conflict, Unreachable
-from retinue.plumbing.clock import now_s
 from tests.serving import Cluster, Host, Served, StartLeader, lone_leader
 from tests.waiting import wait_until
 
@@ -130,18 +129,66 @@ def test_a_watch_relists_after_compaction(own_cluster: Cluster, start_watch: Wat
         next(only_changes)
 
 
-def test_watch_errors_are_raised(host: Host, start_watch: Watch, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_watch_that_cannot_begin_raises(host: Host, start_watch: Watch) -> None:
     leader = lone_leader(host)
     with pytest.raises(Conflict):
         next(start_watch(leader.http.url, since=10_000))
-    put(leader, "k", 1)
-    changes = start_watch(leader.http.url)
-    assert next(changes).key == "k"
     host.stop(leader)
-    # A second passes with each look at the clock, so the retries end soon.
-    monkeypatch.setattr("retinue.client.retries.now_s", count(now_s()).__next__)
-    with pytest.raises(Unreachable):
-        next(changes)
+    for since in (None, 1):
+        with pytest.raises(Unreachable):
+            next(start_watch(leader.http.url, since=since, timeout_s=0.2))
+
+
+@pytest.mark.main
+@pytest.mark.parametrize("other_writes", [0, 30], ids=["within the history", "beyond the history"])
+def test_a_watch_outlasts_an_outage_and_yields_what_it_has_missed(nodes, start_watch, caplog, other_writes) -> None:
+    settings = {"followers": (), "write_quorum": 0, "log_retention": 20}
+    nodes.start(0, **settings)
+    for key in ("a/1", "a/2"):
+        put(nodes[0], key, "old")
+    changes, port = start_watch(nodes.url(0), "a/", timeout_s=0.2), nodes.ports[0]
+    assert [next(changes).key for _ in range(2)] == ["a/1", "a/2"]
+    nodes.stop()
+
+    def write_elsewhere_and_return() -> None:
+        wait_until(lambda: "A watch may be out of date" in caplog.text)
+        del nodes.ports[0]
+        nodes.start(0, **settings)
+        with Client(nodes.url(0)) as client:
+            client.delete("a/1")
+            client.put("a/2", "new")
+            for number in range(other_writes):
+                client.put("other", number)
+        nodes.stop()
+        nodes.ports[0] = port
+        nodes.start(0, **settings)
+
+    with ThreadPoolExecutor() as pool:
+        outage = pool.submit(write_elsewhere_and_return)
+        assert [summary(next(changes))[:2] for _ in range(2)] == [("a/1", "deleted"), ("a/2", "new")]
+        outage.result()
+
+
+def test_an_outage_does_not_outlast_the_timeout_of_a_watch(host: Host) -> None:
+    leader = lone_leader(host)
+    put(leader, "k", 1)
+    with Client(leader.http.url, retry=False) as client:
+        changes = client.watch(timeout=0.5)
+        assert next(changes).key == "k"
+        host.stop(leader)
+        assert list(changes) == []
+
+
+@pytest.mark.main
+def test_the_first_listing_has_the_read_level_of_the_client(own_cluster: Cluster) -> None:
+    leader, follower = own_cluster.leader, own_cluster.followers[0]
+    put(leader, "flag", "old")
+    own_cluster.wait_until_trusted()
+    with own_cluster.holding_back(follower):
+        put(leader, "flag", "new")
+        for options, value in ({}, "new"), ({"read": "strong"}, "new"), ({"read": "local"}, "old"):
+            with Client([follower.http.url, leader.http.url], **options) as client:
+                assert [change.value for change in client.watch(timeout=0)] == [value]
 
 
 def test_closing_a_client_ends_its_watches(start_leader: StartLeader, monkeypatch: pytest.MonkeyPatch) -> None:

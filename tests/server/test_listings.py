@@ -1,0 +1,121 @@
+"""A listing of one request shows one version, although writes go on between its slices."""
+
+import http.client
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+
+import pytest
+import redis
+
+from retinue import Client
+from tests.serving import Cluster
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.main
+
+LINES = {"Accept": "application/x-ndjson"}
+
+
+def fill(served, count, value=0):
+    with Client(served.http.url) as client:
+        for start in range(0, count, 500):
+            client.batch({f"k/m{number:05}": value for number in range(start, start + 500)})
+        return client.put("k/a", "job").version
+
+
+@contextmanager
+def renaming(served):
+    """Move one key back and forth between the two ends of the listing."""
+    done = threading.Event()
+
+    def rename():
+        with redis.Redis(port=served.resp.port) as client:
+            while not done.is_set():
+                client.rename("k/a", "k/z")
+                client.rename("k/z", "k/a")
+
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(rename)
+        try:
+            yield
+        finally:
+            done.set()
+        writer.result()
+
+
+@contextmanager
+def stream_of(served, query=""):
+    with closing(http.client.HTTPConnection("127.0.0.1", served.client.port, timeout=20)) as connection:
+        connection.request("GET", f"/kv?prefix=k/{query}", headers=LINES)
+        with connection.getresponse() as response:
+            yield response
+
+
+@pytest.mark.parametrize("count", [3000, 17_000], ids=["a table that is copied", "a table in shards"])
+def test_a_key_that_is_being_renamed_is_listed_once(start_leader, count):
+    leader = start_leader()
+    fill(leader, count)
+    with renaming(leader), redis.Redis(port=leader.resp.port) as reader:
+        for _ in range(8):
+            assert len(reader.keys("k/[az]")) == 1
+            assert leader("GET", "/count?prefix=k/").json()["count"] == count + 1
+            assert leader("GET", "/kv?prefix=k/", headers=LINES).body.count(b'"job"') == 1
+
+
+@pytest.mark.parametrize("count", [0, 1500])
+def test_a_count_and_a_stream_report_their_version(start_leader, count):
+    leader = start_leader()
+    version = fill(leader, count)
+    assert leader("GET", "/count").json() == {"count": count + 1, "version": version}
+    assert leader("GET", "/kv", headers=LINES).headers["retinue-version"] == str(version)
+    assert leader("GET", f"/kv?since={version}", headers=LINES).status == 400
+
+
+def test_a_stream_of_large_values_keeps_to_its_range_and_limit(start_leader):
+    leader = start_leader()
+    with Client(leader.http.url, db=3) as client:
+        for key in ("j", "k/1", "k/2", "k/3", "k/4", "k/5", "l"):
+            client.put(key, "x" * 600_000)
+    for query, expected in ("", "12345"), ("&after=k/1", "2345"), ("&after=k/1&limit=3", "234"):
+        with stream_of(leader, "&db=3" + query) as response:
+            assert "".join(json.loads(line)["key"][2:] for line in response) == expected
+
+
+def test_the_stream_of_a_forwarding_follower_outlasts_the_leader(host):
+    cluster = Cluster(host, forward_writes=True)
+    version = fill(cluster.leader, 6000, "x" * 2000)
+    with stream_of(cluster.followers[0]) as response:
+        cluster.leader("PUT", "/kv/k/m05999", {"value": "later"}).checked()
+        cluster.stop(0)
+        items = [json.loads(line) for line in response]
+    cluster.stop()
+    assert (len(items), max(item["version"] for item in items)) == (6001, version)
+    assert response.headers["retinue-version"] == str(version)
+
+
+def test_a_flush_breaks_a_stream_and_its_snapshot_ends_with_it(start_leader):
+    leader = start_leader()
+    fill(leader, 12_000, "x" * 2000)
+    rows = leader.node.replica.log.rows
+    with stream_of(leader):
+        assert rows.live_snapshots()
+    wait_until(lambda: not rows.live_snapshots())
+    with stream_of(leader) as response, redis.Redis(port=leader.resp.port) as client:
+        client.flushall()
+        wait_until(lambda: all(snapshot.is_void for snapshot in rows.live_snapshots()))
+        with pytest.raises(http.client.IncompleteRead):
+            response.read()
+
+
+def test_a_count_and_keys_begin_again_after_a_flush(start_leader):
+    leader = start_leader()
+    fill(leader, 40_000)
+    assert leader("GET", "/count").json()["count"] == 40_001
+    with ThreadPoolExecutor() as pool, redis.Redis(port=leader.resp.port) as client:
+        reads = [pool.submit(lambda: len(client.keys())) for _ in range(3)]
+        reads.append(pool.submit(lambda: leader("GET", "/count").checked().json_object["count"]))
+        wait_until(lambda: leader.node.listings.queue or all(read.done() for read in reads))
+        client.flushall()
+        assert {read.result() for read in reads} <= {0, 40_001}
