@@ -9,6 +9,7 @@ from retinue.cli.local_options import MAX_FOLLOWERS
 from retinue.core.keyspace.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.core.replica import Limits
 from retinue.node.limits import ITEM_BYTES, StepLimits
+from retinue.node.listings import CHANGED_KEYS
 from retinue.node.memory import data_bytes_within
 from retinue.node.writes.commands import LISTED_KEYS
 from retinue.plumbing.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
@@ -63,6 +64,7 @@ def test_the_other_values_are_those_of_the_source():
         "pattern": keys.PATTERN_LIMIT_BYTES,
         "scripts": scripts.CACHE_BYTES,
         "flush": LISTED_KEYS,
+        "changed": CHANGED_KEYS,
         "redis-buffers": server.BUFFER_LIMIT_BYTES,
         "watches": DEFAULTS.max_connections // 2,
         "forwarded": DEFAULTS.max_connections // 2,

@@ -206,6 +206,7 @@ def test_an_export_names_what_it_leaves_out(start_leader, run, load):
         "retinue: Key 'a/long' is a list that has more than 50,000 elements or 4 MiB.",
         "retinue: Key 'a/wide' is a stream that has more than 50,000 elements or 4 MiB.",
         r"retinue: Key 'a/\xff' is not 1 to 1024 bytes of UTF-8.",
+        f"The export shows version {served.last_version}.",
         "retinue: The export lacks the keys above, and has all others. `retinue backup` saves every key.",
     ]
     assert "Further keys are not" in run(served, "export", "b/", code=1)[1]

@@ -158,7 +158,7 @@ def test_a_prefix_is_deleted_once(leader, client, count):
         fill(other, "p/", count)
         other.batch({"p": 1, "p0": 1})
         client.put("p/of-database-0", 1)
-        assert other.request("GET", "/count?prefix=p/") == {"count": count}
+        assert other.request("GET", "/count?prefix=p/")["count"] == count
         lose_first_write_response(other)
         assert other.delete_prefix("p/", request_id="x" * 255) == count
         other.put("p/later", 1)

@@ -151,7 +151,7 @@ def test_few_dumps_of_a_large_table_run_at_once(host):
     served = lone_leader(host, write_timeout_ms=100)
     try:
         fill(served, "v")
-        dumps = [host.run(served.node.dump()) for _ in range(MAX_SNAPSHOTS)]
+        dumps = [host.run(served.node.listings.dump()) for _ in range(MAX_SNAPSHOTS)]
         assert served("GET", "/dump").status == 429
         dumps.pop()
         assert len(served("GET", "/dump").json()) == len(KEYS)

@@ -95,7 +95,7 @@ def test_the_stream_of_a_forwarding_follower_outlasts_the_leader(host):
     assert response.headers["retinue-version"] == str(version)
 
 
-def test_a_flush_breaks_a_stream_and_its_snapshot_ends_with_it(start_leader):
+def test_a_stream_outlasts_a_flush_and_its_snapshot_ends_with_it(start_leader):
     leader = start_leader()
     fill(leader, 12_000, "x" * 2000)
     rows = leader.node.replica.log.rows
@@ -104,12 +104,37 @@ def test_a_flush_breaks_a_stream_and_its_snapshot_ends_with_it(start_leader):
     wait_until(lambda: not rows.live_snapshots())
     with stream_of(leader) as response, redis.Redis(port=leader.resp.port) as client:
         client.flushall()
-        wait_until(lambda: all(snapshot.is_void for snapshot in rows.live_snapshots()))
+        assert response.read().count(b"\n") == 12_001
+
+
+@pytest.mark.full
+def test_a_stream_breaks_if_its_node_installs_a_snapshot(host):
+    cluster = Cluster(host, write_quorum=1, log_retention=20)
+    follower = cluster.followers[0]
+    fill(cluster.leader, 12_000, "x" * 2000)
+    cluster.wait_until_trusted()
+    with stream_of(follower) as response:
+        follower("PATCH", "/config", {"cut": ["leader"]}).checked()
+        reached = follower.last_version
+        wait_until(lambda: cluster.leader("PUT", "/kv/other", b"1") and cluster.status(0)["floor"] > reached + 50)
+        follower("PATCH", "/config", {"cut": []}).checked()
+        cluster.wait_until_trusted()
         with pytest.raises(http.client.IncompleteRead):
             response.read()
+    cluster.stop()
 
 
-def test_a_count_and_keys_begin_again_after_a_flush(start_leader):
+def test_a_forwarding_follower_that_lags_streams_no_old_keys(host):
+    cluster = Cluster(host, forward_writes=True, write_quorum=1, write_timeout_ms=500)
+    with cluster.holding_back(cluster.followers[0]):
+        fill(cluster.leader, 1000)
+        assert cluster.followers[0]("GET", "/kv", headers=LINES).status == 503
+    cluster.wait_until_trusted()
+    assert cluster.followers[0]("GET", "/kv", headers=LINES).body.count(b"\n") == 1001
+    cluster.stop()
+
+
+def test_a_count_and_keys_show_all_or_nothing_of_a_flush(start_leader):
     leader = start_leader()
     fill(leader, 40_000)
     assert leader("GET", "/count").json()["count"] == 40_001

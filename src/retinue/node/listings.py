@@ -194,7 +194,7 @@ class Listings:
             try:
                 counted = await self._driver.tasks.run(self.queue.in_order(self._count(prefix, db)))
             except TableReplaced:
-                continue  # A flush or a snapshot has ended the state that was counted.
+                continue  # The node has installed a snapshot in place of the state that was counted.
             await self._driver.synced()
             return counted
 

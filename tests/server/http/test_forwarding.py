@@ -77,7 +77,7 @@ def test_counters_and_the_routes_for_many_keys_are_forwarded(nodes):
     read = follower("POST", "/mget?db=3", {"keys": ["many/u", "many/n"]})
     assert [item["value"] for item in read.json()["items"]] == [[1], 4]
     counted = follower("GET", "/count?prefix=many/&db=3")
-    assert counted.json() == {"count": 2}
+    assert counted.json()["count"] == 2
     assert read.headers["retinue-leader"] == counted.headers["retinue-leader"] == nodes.leader.http.url
     assert follower("DELETE", "/kv?prefix=many/&db=3").json()["writes"] == 2
 
@@ -292,8 +292,8 @@ def test_reads_of_keys_are_forwarded_unless_they_ask_for_the_copy():
             head = follower("HEAD", "/kv/a%20b/0001")
             assert int(head.headers["content-length"]) == len(leader("GET", "/kv/a%20b/0001").body)
             assert follower("GET", "/kv/a%20b/0001", None, {"If-None-Match": head.headers["etag"]}).status == 304
-            lines = follower("GET", "/kv", None, {"Accept": "application/x-ndjson"}).body.splitlines()
-            assert [json.loads(line)["key"] for line in lines] == keys
+            lines = follower("GET", "/kv?limit=1000", None, {"Accept": "application/x-ndjson"}).body.splitlines()
+            assert [json.loads(line)["key"] for line in lines] == keys[:1000]
             assert follower("GET", "/kv/a%20b/0001?read=local").status == 404
             assert follower("GET", "/get/a%20b/0001").json()["value"] == "é"
             assert follower("GET", "/dump").json() == {}

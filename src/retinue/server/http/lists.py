@@ -64,8 +64,9 @@ async def _page(request: NodeRequest, query: dict[str, Any]) -> PageAnswer:
     level = await join_session(request, query)
     prefix, after, since = query.get("prefix", ""), query.get("after"), query.get("since")
     page = await request.node.listings.scan(prefix, after, query["limit"], level, request.db, since)
-    answer = PageAnswer([item_of(key, row) for key, row in page.items], page.next, page.version, page.time_ms)
+    answer = PageAnswer([item_of(key, row) for key, row in page.items], page.next, page.version)
     if since is not None:
+        answer.time_ms = page.time_ms
         answer.changed = {key: None if row is None else item_of(key, row) for key, row in page.changed.items()}
     return answer
 
@@ -117,7 +118,7 @@ async def _chunks(request: NodeRequest, pages: Pages, limit: int) -> AsyncGenera
                 await asyncio.sleep(0)
             await asyncio.sleep(0)
     except TableReplaced:
-        log.warning("A streamed listing was aborted, because a flush or a snapshot has replaced all keys.")
+        log.warning("A streamed listing was aborted, because this node installed a snapshot.")
         request.connection.transport.close()  # Closing keeps the client from taking the response for complete.
 
 

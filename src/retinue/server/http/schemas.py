@@ -361,7 +361,7 @@ class PageAnswer(msgspec.Struct):
     items: list[ItemAnswer]
     next: str | None
     version: Count
-    time_ms: PageTime
+    time_ms: Maybe[PageTime] = UNSET
     changed: Maybe[Annotated[dict[str, ItemAnswer | None], IS_CHANGES]] = UNSET
 
 

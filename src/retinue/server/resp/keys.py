@@ -270,7 +270,7 @@ class View:
                 page = list(filter(self._exists, dict.fromkeys(self._untrusted() + names)))
                 yield from self.until_durable()
                 return (yield from reply([page]))
-            with suppress(TableReplaced):  # After a flush or a snapshot, the listing begins again.
+            with suppress(TableReplaced):  # If the node installs a snapshot, the listing begins again.
                 return (yield from self._node.listings.queue.in_order(self._read_snapshot(prefix, reply)))
 
     def _read_snapshot(self, prefix: bytes, reply: Callable[[Iterable[list[str]]], ReplyTask]) -> ReplyTask:

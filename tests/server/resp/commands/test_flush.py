@@ -83,7 +83,7 @@ def test_the_old_table_is_freed_after_its_dump_and_new_keys_expire(host, start_l
     served = start_leader()
     conn, log = connect(served), served.node.replica.log
     fill(conn, 20_000)
-    old, dump = log.rows, host.run(served.node.dump())
+    old, dump = log.rows, host.run(served.node.listings.dump())
     conn("FLUSHALL"), conn("SET", "k1", "v", "PX", 1)
     wait_until(lambda: conn("DBSIZE") == b":0")
     assert sum(map(len, dump)) == 20_000
