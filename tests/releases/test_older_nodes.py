@@ -13,7 +13,7 @@ from tests.releases.recorded import PREVIOUS, running
 from tests.system.cluster.verification import led, put, status, wait_for_agreement
 from tests.waiting import wait_until
 
-REFUSED = ["e345ee1", "a018815", "323a153", "83c05c4", "5cddc29"]
+REFUSED = ["e345ee1", "a018815", "323a153", "83c05c4", "5cddc29", "e829640e"]
 FIRST_REFUSED, LAST_REFUSED = REFUSED[0], REFUSED[-1]
 
 
