@@ -13,7 +13,7 @@ This module treats all types alike. Commands use the typed classes of `datatypes
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 from zlib_ng.zlib_ng import crc32
@@ -288,9 +288,6 @@ class Patch:
 
     def encode(self) -> bytes:
         """Encode this patch for the log. Its result may be cached in `base`, so that applying it there reuses that."""
-        if self.is_fresh and self.base.type == HASH:
-            # `HKEYS` may have shown the outcome. A field that was removed and put again has another place in `changes`.
-            return encode_patch((True, cast(Map[bytes], self._open()).items))
         encoded = encode_patch((self.is_fresh, self.changes))
         if self.collection is not self.base and not self.is_fresh:
             self.base._patched = encoded, self.collection

@@ -1,8 +1,9 @@
 """Hashes and sets, and what they share with sorted sets: lookups, scans and random picks."""
 
+import heapq
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import accumulate
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from itertools import accumulate, batched
 from typing import Protocol
 
 from zlib_ng.zlib_ng import crc32
@@ -10,6 +11,8 @@ from zlib_ng.zlib_ng import crc32
 from retinue.core.keyspace.collection import HASH, SET, element_bytes
 from retinue.core.keyspace.containers import SMALL_ELEMENTS, Elements, Map
 from retinue.core.keyspace.datatypes.datatype import Datatype
+
+SORTED_PER_SLICE = 4000
 
 
 class Rng(Protocol):
@@ -117,6 +120,21 @@ class Hash(Keyed[bytes]):
         """The value of a field, or `default` if there is no such field."""
         return self._open().items.get(field, default)
 
+    def in_order(self) -> Generator[None, None, Iterable[tuple[bytes, bytes]]]:
+        """A task that copies the fields with their values in its first slice, and sorts them by field.
+
+        The order of insertion would differ between nodes. The container loses it when a removal is undone, and when a
+        patch is replayed over a checkpoint.
+        """
+        container = self._open()
+        if self.count <= SORTED_PER_SLICE:
+            return zip(*_sorted_columns(container.items), strict=True)
+        runs, garbage = [], container.garbage
+        for part in batched(container.copy(), SORTED_PER_SLICE, strict=False):
+            runs.append(Elements(garbage, *_sorted_columns(dict(part))))
+            yield
+        return heapq.merge(*runs)
+
     def put_changed(self, items: Iterable[tuple[bytes, bytes]]) -> int:
         """Set the fields that do not have these values yet, and return how many are new."""
         stored, before = self._open().items, self.collection.count
@@ -124,6 +142,12 @@ class Hash(Keyed[bytes]):
             if stored.get(field) != value:
                 self.put(field, value)
         return self.collection.count - before
+
+
+def _sorted_columns(items: dict[bytes, bytes]) -> tuple[list[bytes], list[bytes]]:
+    """The sorted fields and their values. Pairs would take longer to sort, and four times the memory."""
+    fields = sorted(items)
+    return fields, [items[field] for field in fields]
 
 
 class Set(Keyed[bytes]):

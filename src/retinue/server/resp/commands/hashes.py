@@ -1,12 +1,14 @@
 """Commands on hashes."""
 
+from collections.abc import Generator, Iterable
+
 from retinue.core.keyspace.datatypes import Hash
 from retinue.node.integers import INTEGER_MAX, INTEGER_MIN
+from retinue.node.work import COPIES_PER_ITEM
 from retinue.node.writes.jobs.workers import jobs_in_fields
 from retinue.server.resp.client_state import ClientState
 from retinue.server.resp.commands.arguments import integer_of, limited, word_of
 from retinue.server.resp.commands.elements import (
-    all_of,
     array_head,
     bulk_or_null,
     editing,
@@ -18,7 +20,7 @@ from retinue.server.resp.commands.elements import (
 )
 from retinue.server.resp.execution.draft import Draft
 from retinue.server.resp.execution.edits import Edits
-from retinue.server.resp.keys import ReplyTask
+from retinue.server.resp.keys import ReplyTask, View
 from retinue.server.resp.protocol.floats import add_floats, parse_float
 from retinue.server.resp.protocol.replies import OK, ONE, ZERO, CommandError, bulk, integer
 
@@ -109,20 +111,29 @@ def hlen(client: ClientState, arguments: list[bytes]) -> bytes:
     return integer(client.view.collection(arguments[1], Hash).count)
 
 
+def _in_order(view: View, found: Hash) -> Generator[None, None, Iterable[tuple[bytes, bytes]]]:
+    """A task that returns the fields of a hash with their values, in the one order that all nodes have."""
+    view.expect(found.count // COPIES_PER_ITEM)
+    return found.in_order()
+
+
 @reading("hgetall", 2)
 def hgetall(client: ClientState, arguments: list[bytes]) -> ReplyTask:
-    """HGETALL key: the fields of a hash with their values."""
+    """HGETALL key: the fields of a hash with their values, sorted by field."""
     found = client.view.collection(arguments[1], Hash)
     head = b"%%%d\r\n" % found.count if client.protocol == 3 else array_head(2 * found.count)
-    return listing(client.view, head, (bulk(field) + bulk(value) for field, value in all_of(client.view, found)))
+    pairs = yield from _in_order(client.view, found)
+    replies = (b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(field), field, len(value), value) for field, value in pairs)
+    return (yield from listing(client.view, head, replies))
 
 
 @reading("hkeys hvals", 2)
 def hkeys(client: ClientState, arguments: list[bytes]) -> ReplyTask:
-    """HKEYS key: the fields of a hash. HVALS: their values."""
+    """HKEYS key: the fields of a hash, sorted. HVALS: their values, in the same order."""
     found, wants_values = client.view.collection(arguments[1], Hash), word_of(arguments[0]) == "HVALS"
-    replies = (bulk(value if wants_values else field) for field, value in all_of(client.view, found))
-    return listing(client.view, array_head(found.count), replies)
+    head = array_head(found.count)
+    pairs = yield from _in_order(client.view, found)
+    return (yield from listing(client.view, head, (bulk(value if wants_values else field) for field, value in pairs)))
 
 
 @reading("hrandfield", -2)
