@@ -49,7 +49,7 @@ def count(commit: str, parsed: argparse.Namespace) -> dict[str, float]:
         environment = os.environ | {"PYTHONPATH": import_path, "PYTHONHASHSEED": "0"}
         valgrind = ["valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", "--dump-before=getppid"]
         valgrind += _COLLECT.get(parsed.only, [])
-        program = [sys.executable, "-Pm", "bench.harness.any_commit", *_program(parsed, folder), "--callgrind"]
+        program = [sys.executable, "-Pm", *_program(parsed, folder), "--callgrind"]
         printed = subprocess.check_output([*valgrind, f"--callgrind-out-file={folder}/out", *program], env=environment)
         counts, nodes = {}, parsed.nodes - 1 if parsed.only == "follower" else 1
         for number, (workload, operations) in enumerate(map(json.loads, printed.splitlines()), 1):

@@ -2,7 +2,7 @@
 
     python bench/lockstep.py [--sharded] [WORKLOAD ...]      # Python calls per operation, as JSON
 
-`bench/instructions.py` runs this under callgrind, also on other commits. So it uses only what all since a018815 have.
+`bench/instructions.py` runs this under callgrind, also on other commits. So it uses only what release 0.34 has too.
 Clients take turns in rounds: all send a request, then all read their reply. `bench/workloads/` has the rounds.
 """
 
@@ -11,7 +11,6 @@ import asyncio
 import contextvars
 import ctypes
 import gc
-import importlib
 import itertools
 import json
 import os
@@ -38,6 +37,8 @@ from bench.workloads.jobs import JOBS
 from retinue.core import entries
 from retinue.node.links.link import Link
 from retinue.node.node import Node
+from retinue.node.storage import watermark
+from retinue.plumbing import clock
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.settings import load
 from retinue.server.process import NodeServer, open_store
@@ -93,8 +94,7 @@ class StoppableLoop(uvloop.Loop):
         self._timers, self.longest_s = None, _LINGER_S
         stopped = itertools.repeat(time.monotonic()).__next__
         vars(time).update(monotonic=stopped, perf_counter=stopped, thread_time=stopped)
-        if clock := sys.modules.get("retinue.plumbing.clock"):  # Old commits lack it.
-            vars(clock).update(node_s=stopped, cpu_s=stopped)
+        vars(clock).update(node_s=stopped, cpu_s=stopped)
         # Each reading of the wall clock is a millisecond later, so that renewing a TTL always changes it.
         vars(time).update(time_ns=itertools.count((int(time.time()) + 1) * 10**9, 10**6).__next__)
 
@@ -154,8 +154,8 @@ class Lockstep:
     async def start(self, nodes: int, keys: int, data: Path | None) -> None:
         """Start the nodes, write so many keys, and stop the time. Without a folder for `data` they run in memory."""
         vars(entries)["CACHED_BATCHES"] *= nodes  # In processes of their own, each would have this cache.
-        if data:  # The thread that syncs the watermark is a timer too. Old commits lack it.
-            vars(importlib.import_module("retinue.node.storage.watermark"))["SYNC_DELAY_S"] = 86_400
+        if data:  # The thread that syncs the watermark is a timer too.
+            vars(watermark)["SYNC_DELAY_S"] = 86_400
         first, *others = free_ports(nodes)
         shared = {"failover_ms": 0, "peer_timeout_ms": 600_000, "write_timeout_ms": 60_000}
         followers = ",".join(f"http://127.0.0.1:{port}" for port in others)

@@ -143,7 +143,7 @@ def test_http_shows_bytes_as_base64(leader, method, path, body, headers):
 
 def test_a_provisional_entry_keeps_the_type(nodes):
     nodes.start(2, 1, 0)
-    wait_until(lambda: nodes.node(1).encoding_of_bytes(b"abc") is Encoding.BYTES)
+    nodes.wait_for(followers=2)
     nodes.stop(0, 2)
     nodes.send("POST", "/replicate", {"key": "k", "value": "YWJj", "encoding": "base64"}, number=1).checked()
     assert nodes[1]("GET", "/get/k").json()["value"] == "YWJj"

@@ -55,7 +55,7 @@ def running_side(name: str, source: Path, folder: Path, programs: Mapping[str, P
     """Run a worker on the package in `source`, with its data in `folder`."""
     ours, theirs = multiprocessing.Pipe()
     environment = own_environment() | {"PYTHONPATH": f"{source}{os.pathsep}{CHECKOUT}", "TMPDIR": str(folder)}
-    command = [sys.executable, "-Pm", "bench.harness.any_commit", "bench.survey.worker", str(theirs.fileno())]
+    command = [sys.executable, "-Pm", "bench.survey.worker", str(theirs.fileno())]
     with theirs:
         worker = subprocess.Popen(command, env=environment, pass_fds=[theirs.fileno()], start_new_session=True)
     with ours:

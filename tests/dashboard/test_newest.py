@@ -116,9 +116,9 @@ def test_without_a_leader_the_list_has_the_writes_of_all_logs_with_gaps(watched)
 
 
 def report(trusted, version=None, **fields):
-    """A report with only the fields of the last release."""
+    """A report with the fields that the rule reads."""
     known = {"role": "follower", "epoch": 1, "quarantined": False, "link_problems": [], "last_version": trusted}
-    return known | {"trusted": trusted, "item": version and {"version": version}} | fields
+    return known | {"trusted": trusted, "item": version and {"version": version}, "uncommitted": None} | fields
 
 
 @pytest.mark.parametrize(
@@ -135,7 +135,7 @@ def report(trusted, version=None, **fields):
     ],
     ids=["deleted", "deposed", "sampled later", "catching up", "cut off", "quarantined", "given up", "replaced"],
 )
-def test_the_rule_needs_no_field_that_the_last_release_lacks(newest, other, standing):
+def test_the_rule_finds_the_newest_node_and_the_standing_of_another(newest, other, standing):
     assert newest_of([other, newest]) is newest
     assert standing_of(other, newest, [other, newest]) == standing
 

@@ -27,7 +27,7 @@ MODULES = {
     for name in ("connection", "fast_path", "outbox", "requests", "etags", "access", "app")
 }
 WORDS = [
-    *(b"\r\n", b"\r\n\r\n", b"\r\n ", b"%2F", b"/db", b"HTTP/1.0", b"http://localhost", b"CONNECT ", b"HEAD "),
+    *(b"\r\n", b"\r\n\r\n", b"\r\n ", b"%2F", b"HTTP/1.0", b"http://localhost", b"CONNECT ", b"HEAD "),
     *(b"Connection: close\r\n", b"Connection: keep-alive\r\n", b"Proxy-Connection: close\r\n", b"Upgrade: h2c\r\n"),
     *(b"Content-Length: 1\r\n", b"Expect: 100-continue\r\n", b"Idempotency-Key: a\r\n", b"Origin: http://a\r\n"),
     *(f"{route.method} {route.path.partition('{')[0]}".encode() for route in ONE_KEY_ROUTES),
@@ -53,7 +53,7 @@ CONFIG = HttpServer(Node(SETTINGS, MemoryStore(), b""), SETTINGS, ECHOES)._serve
 
 
 def seeds():
-    get, put = encoded("GET", "/kv/a%2Fb?read=local"), encoded("PUT", "/db/kv/a?db=1&ttl=60", b"blue")
+    get, put = encoded("GET", "/kv/a%2Fb?read=local"), encoded("PUT", "/kv/a?db=1&ttl=60", b"blue")
     conditional = encoded("PUT", "/kv/a", b"{}", {"Idempotency-Key": '"once"', "If-Match": '"7", W/"8"'})
     last = encoded("GET", "/kv/a", None, {"Connection": "close"})
     of_each_route = [

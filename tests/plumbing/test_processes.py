@@ -68,10 +68,8 @@ def test_a_keeper_does_not_wait_for_zombies(tmp_path: Path) -> None:
     keeper.end()
 
 
-@pytest.mark.parametrize("is_macos", [False, True])
-def test_a_process_is_found_again_after_the_clock_was_set(monkeypatch, is_macos) -> None:
-    """On both systems, psutil then shifts what `create_time` returns."""
-    monkeypatch.setattr(processes, "IS_MACOS", is_macos)
+def test_a_process_is_found_again_after_the_clock_was_set(monkeypatch) -> None:
+    """psutil then shifts what `create_time` returns."""
     own, booted = psutil.Process(), psutil.boot_time()
     started = processes.started_s(own)
     monkeypatch.setattr("psutil._psplatform.boot_time", lambda: booted + 60)

@@ -11,10 +11,7 @@ from retinue.core.entries import Entry, Kind
 from retinue.core.takeover import began_below
 
 Report = Mapping[str, Any]
-"""What a node reports of itself: its `GET /status`, alone or with the fields of its `GET /replicas` added.
-
-Nodes of earlier releases report fewer fields.
-"""
+"""What a node reports of itself: its `GET /status`, alone or with the fields of its `GET /replicas` added."""
 
 Standing = Literal["current", "old", "ahead", "never_saved", "diverged"]
 
@@ -74,7 +71,7 @@ def standing_of(report: Report, newest: Report, reports: Sequence[Report]) -> St
     item, best = report["item"], newest["item"]
     if item is None and best is None:
         return "current"
-    if (write := report.get("uncommitted")) is not None:
+    if (write := report["uncommitted"]) is not None:
         entry = Entry(write["version"], write["epoch"], Kind.NOOP)
         is_ghost = any(began_below(_epoch_starts(each), entry) for each in reports)
         was_replaced = best is not None and best["version"] < entry.version <= newest["trusted"]
@@ -97,10 +94,10 @@ def _has_diverged(report: Report, reports: Sequence[Report]) -> bool:
 
 
 def _epoch_starts(report: Report) -> dict[int, int]:
-    return dict(report.get("epoch_starts", ()))
+    return dict(report.get("epoch_starts", ()))  # A status alone has none.
 
 
 def _known_up_to(report: Report) -> int:
     """The last version up to which the key of this report certainly had the value that the report shows."""
-    writes = filter(None, (report["item"], report.get("uncommitted")))
+    writes = filter(None, (report["item"], report["uncommitted"]))
     return int(max([report["trusted"], *(write["version"] for write in writes)]))

@@ -18,7 +18,7 @@ from pathlib import Path
 import psutil
 
 from retinue.plumbing.interpreter import PYTHON, real_python, with_import_path
-from retinue.plumbing.platforms import IS_MACOS
+from retinue.plumbing.platforms import IS_WINDOWS
 from retinue.plumbing.polling import Polls
 
 _POLL_S = 0.003
@@ -154,13 +154,12 @@ def as_user(user: str | int, command: Sequence[str]) -> list[str]:
 def started_s(process: psutil.Process) -> float:
     """The start time of a process in seconds, as the kernel keeps it, so that changes of the clock do not affect it.
 
-    Linux counts it from the boot, and macOS from the epoch. The public `create_time` of a recent psutil follows the
+    Linux counts it from the boot, and macOS from the epoch. On both, the public `create_time` of psutil follows the
     clock, so this reads the value by which psutil itself tells processes apart.
     """
-    try:
-        started: float = process._proc.create_time(monotonic=True)  # type: ignore[attr-defined]
-    except AttributeError, TypeError:  # An older psutil has no such argument, and does not adjust the time on macOS.
-        started = process.create_time() - (0 if IS_MACOS else psutil.boot_time())
+    if IS_WINDOWS:
+        return round(process.create_time(), 2)
+    started: float = process._proc.create_time(monotonic=True)  # type: ignore[attr-defined]
     return round(started, 2)
 
 

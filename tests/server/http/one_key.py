@@ -6,7 +6,7 @@ ONE_KEY_ROUTES = [route for route in ROUTES if route.one_key]
 
 
 def requests_of(route, key, value="blue"):
-    """Method, target and JSON body of valid requests: with each method of the route, and with and without `/db`."""
+    """Method, target and JSON body of valid requests, with each method of the route."""
     named = {} if "{key}" in route.path else {"key": key}
     body = None if route.body is None else named | {"value": value}
     query = named if body is None else {}
@@ -14,7 +14,7 @@ def requests_of(route, key, value="blue"):
         query["ttl"] = 600
     target = route.path.replace("{key}", key) + "?" * bool(query) + "&".join(f"{n}={v}" for n, v in query.items())
     methods = ("GET", "HEAD") if route.method == "GET" else (route.method,)
-    return [(method, prefix + target, body) for method in methods for prefix in ("", "/db")]
+    return [(method, target, body) for method in methods]
 
 
 def tour(key, value="blue"):

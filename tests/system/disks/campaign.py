@@ -51,7 +51,7 @@ def main() -> int:
     parser.add_argument("seed", type=int, help="the first seed")
     parser.add_argument("--count", type=int, default=1)
     parser.add_argument("--jobs", type=int, default=4)
-    parser.add_argument("--release", help="the commit to run, instead of this checkout")
+    parser.add_argument("--release", help="a commit before release 0.34 to run, instead of this checkout")
     parser.add_argument("--strings-only", action="store_true", help="for a release without collections")
     parser.add_argument("--keep", action="store_true", help="also keep the files of runs that pass")
     parsed = parser.parse_args()
@@ -62,7 +62,7 @@ def main() -> int:
         reset_environment()
     if parsed.release:
         variables = os.environ | {"PYTHONPATH": str(source_of(parsed.release))}
-        command = [sys.executable, "-m", "bench.harness.any_commit", __spec__.name, *sys.argv[1:], "--release="]
+        command = [sys.executable, "-m", "tests.system.disks.flat_layout", *sys.argv[1:], "--release="]
         return subprocess.call(command, env=variables)
     began_s = time.monotonic()
     with ProcessPoolExecutor(parsed.jobs, multiprocessing.get_context("fork")) as pool:

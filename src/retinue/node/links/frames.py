@@ -54,7 +54,7 @@ class Ping(msgspec.Struct, frozen=True, array_like=True, tag="ping"):
     delays: NetworkPatch | None = None
     """The delays that the sender simulates."""
     common_protocol: int = 0
-    """The version of the peer protocol that all members speak; 0 if the sender does not know."""
+    """A version of the peer protocol that all members speak. Release 0.34 needs 15 here to keep bytes as bytes."""
 
 
 class Pong(msgspec.Struct, frozen=True, array_like=True, tag="pong"):

@@ -23,7 +23,7 @@ FORMAT = 9
 """The format of a store without marked values. Formats 4 to 8 have the same layout; `migration` converts format 3."""
 
 BYTES_FORMAT = NEWEST_FORMAT = 10
-"""The format from the first value with `Encoding.BYTES` on. Until then, the previous release can open the store."""
+"""The format from the first value with `Encoding.BYTES` on."""
 
 APPLICATION_ID = 0x52544E55
 """`PRAGMA application_id` of our files, "RTNU" in ASCII; SQLite keeps it in the file's header."""

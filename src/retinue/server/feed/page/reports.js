@@ -9,9 +9,9 @@ import { authorization, tokenProblem } from "./token.js";
  * @property {string} type
  * @property {number} size_bytes
  * @property {number | null} count
- * @property {number} [groups] Nodes of earlier releases omit the optional fields.
- * @property {boolean} [is_json]
- * @property {boolean} [committed]
+ * @property {number} groups
+ * @property {boolean} is_json
+ * @property {boolean} committed
  * @property {number | null} ttl_ms
  * @property {number} version
  * @property {string} value
@@ -46,8 +46,8 @@ import { authorization, tokenProblem } from "./token.js";
  * @property {number} epoch
  * @property {number} trusted
  * @property {number} last_version
- * @property {boolean} [is_stale]
- * @property {Record<string, number>} [contiguous]
+ * @property {boolean} is_stale
+ * @property {Record<string, number>} contiguous
  * @property {number} uptime_s
  * @property {number} http_commands
  * @property {number} redis_commands

@@ -48,7 +48,7 @@ class Round(msgspec.Struct, array_like=True, tag=0):
     horizons.
     """
     may_mix: bool = True
-    """Always true. Only a leader of release 0.26 reads this field, and needs it."""
+    """Unused. The frame is an array, and release 0.34 expects the later fields in their places."""
     delivered: int | None = None
     """If the client has left: the number of its requests whose replies it has got.
 
@@ -119,7 +119,7 @@ class Replies(msgspec.Struct, array_like=True, tag=4):
     """What to send instead of the blocked request, if it has to be sent again."""
     has_horizons: bool = False
     may_mix: bool = True
-    """Always true. Only a proxy of release 0.26 reads this field, and needs it."""
+    """Unused. It keeps its place, like `Round.may_mix`."""
     is_paused: bool = False
     """Whether the leader has paused the round until the proxy sends `Acknowledge`.
 
