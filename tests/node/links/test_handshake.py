@@ -5,6 +5,7 @@ import pytest
 
 from retinue.node.links.frames import FrameError
 from retinue.node.links.handshake import (
+    PROTOCOLS,
     Challenge,
     Hello,
     Member,
@@ -91,7 +92,7 @@ def test_refusal_reasons_for_misconfigured_nodes() -> None:
     newer = Hello(99, "cluster-1", "node-a", "leader", "follower1", MEMBERS, called.nonce, dialer=Protocols(99, 99))
     assert "speaks version 99" in refuse_hello(newer, challenge, FOLLOWER, SECRET)
     assert "speaks version 99" in refuse_challenge(Challenge(99, challenge.nonce))
-    assert "wrong size" in refuse_challenge(Challenge(14, b""))
+    assert "wrong size" in refuse_challenge(Challenge(PROTOCOLS.oldest, b""))
 
 
 @pytest.mark.parametrize("payload", [b"", b"\xc1", msgspec.msgpack.encode(["append", 1, 1, 0, []])])
