@@ -129,10 +129,10 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "retinue(**keywords): the arguments of LocalCluster for the retinue fixtures")
 
 
-@pytest.hookimpl(hookwrapper=True)  # the older kind of wrapper, which every pytest accepts
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add the logs of the nodes and the proxy to the report of a failed test."""
-    report = (yield).get_result()
+    report = yield
     used = (getattr(item, "funcargs", None) or {}) if report.failed else {}
     # A project's own fixture of such a name may be anything. If it is a cluster, that module is imported already.
     module = sys.modules.get("retinue.cluster.embedded.cluster")
@@ -144,3 +144,4 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
             report.sections += [(f"Log of {fixture}: {node.name}", node.log(LOG_LINES)) for node in cluster.nodes]
             if log := cluster.proxy_log(LOG_LINES):
                 report.sections.append((f"Log of {fixture}: proxy", log))
+    return report
