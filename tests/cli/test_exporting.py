@@ -21,7 +21,7 @@ KEYS = ["b", "d", "f", "h", "😀"]
 @pytest.fixture
 def leader(start_leader, monkeypatch):
     """A leader whose pages have about two records, from two scans."""
-    monkeypatch.setattr("retinue.server.http.records.PAGE_BYTES", 150)
+    monkeypatch.setattr("retinue.server.http.record_pages.PAGE_BYTES", 150)
     monkeypatch.setattr("retinue.server.http.records.PAGE_LIMIT", 1)
     return start_leader(log_retention=20)
 

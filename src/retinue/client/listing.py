@@ -2,9 +2,10 @@
 
 import math
 from collections.abc import Mapping
+from operator import attrgetter
 from typing import Any
 
-from retinue.client.results import Listing, key_value
+from retinue.client.results import KeyValue, Listing, key_value
 from retinue.errors import Compacted
 
 PAGE_SIZE = 1000
@@ -27,7 +28,9 @@ class PartialListing:
 
     def __init__(self, prefix: str, after: str, limit: int | None) -> None:
         self._prefix, self._after, self._limit = prefix, after, limit
-        self._items: dict[str, Mapping[str, Any]] = {}
+        self._items: list[KeyValue] = []
+        self._changed: dict[str, Mapping[str, Any] | None] = {}
+        """The changes that `_items` still lacks."""
         self._next: str | None = after
         self._version: int | None = None
 
@@ -46,26 +49,30 @@ class PartialListing:
         return {"prefix": self._prefix, "after": self._next, "since": self._version, "limit": limit}
 
     def add(self, page: Mapping[str, Any]) -> None:
-        """Add the next page, and apply its changes to the earlier ones."""
-        items = self._items
-        for key, item in page.get("changed", {}).items():
-            if item is None:
-                items.pop(key, None)
-            elif key > self._after:
-                items[key] = item
-        items.update([(item["key"], item) for item in page.get("items", ())])
+        """Add the next page, with its changes to the earlier ones."""
+        self._items += map(key_value, page.get("items", ()))
+        self._changed |= page.get("changed", {})
         self._next = page.get("next")
         # A node of release 0.34 sends no changes. The version then stays, so that a watch from it misses none.
         if self._version is None or "changed" in page:
             self._version = page["version"]
-        if self.is_complete:  # A value expires before its key is deleted, so no change may have reported that.
-            time_ms = page.get("time_ms", 0)
-            for key in [key for key, item in items.items() if item.get("expires_ms", math.inf) <= time_ms]:
-                del items[key]
+        if self.is_complete:  # The corrections may leave too few keys, and then further pages follow.
+            self._correct(page.get("time_ms", 0))
+
+    def _correct(self, time_ms: int) -> None:
+        """Apply the changes, and drop the values that have expired by `time_ms`, even if no deletion says so yet."""
+        items, changed = self._items, self._changed
+        if changed:
+            items = [item for item in items if item.key not in changed]
+            items += [key_value(item) for key, item in changed.items() if item is not None and key > self._after]
+            items.sort(key=attrgetter("key"))
+        self._items = [item for item in items if item.expires_ms is None or item.expires_ms > time_ms]
+        self._changed = {}
 
     def result(self) -> Listing:
         """The complete listing. New keys in earlier pages may have pushed its last keys beyond the limit."""
         assert self._version is not None, "a listing has a page"
-        keys = sorted(self._items)[: self._limit]
-        following = keys[-1] if len(keys) < len(self._items) else self._next
-        return Listing(items=[key_value(self._items[key]) for key in keys], next=following, version=self._version)
+        if self._missing >= 0:
+            return Listing(items=self._items, next=self._next, version=self._version)
+        items = self._items[: self._limit]
+        return Listing(items=items, next=items[-1].key, version=self._version)

@@ -26,6 +26,7 @@ from retinue.server.http import (
     live,
     many,
     members,
+    record_pages,
     records,
     schemas,
     tickets,
@@ -179,7 +180,7 @@ ROUTES: tuple[HttpRoute, ...] = (
     HttpRoute(
         "DELETE", "/kv", Role.WRITE, many.delete_prefix, schemas.ReceiptAnswer, schemas.PrefixQuery, errors=(422, 504)
     ),
-    _read("/records", records.list_records, records.RecordPage, query=records.RecordsQuery, errors=(410,)),
+    _read("/records", records.list_records, record_pages.RecordPage, query=records.RecordsQuery, errors=(410,)),
     HttpRoute(
         "POST",
         "/records",
