@@ -160,7 +160,9 @@ class Listings:
         replica, at_ms = self._replica, now_ms()
         rows, version = replica.log.rows, replica.log.trusted
         for name in rows.keys_in(ranges, after):
-            if alive(replica, name, row := rows[name], at_ms) is None:
+            row = rows.find(name)
+            assert row is not None, "the index has only the table's keys"
+            if row.expires_ms and alive(replica, name, row, at_ms) is None:
                 expired += 1
                 if expired >= PAGE_EXPIRED_KEYS:
                     return ScanPage(items, name, version)
