@@ -75,6 +75,20 @@ groups:
         annotations:
           summary: "{{ $labels.job }} refuses writes at max_data_bytes: delete keys, or raise it on every node."
 
+      # The threshold of retinue doctor.
+      - alert: RetinueRequestIdsNearlyFull
+        expr: max by (job) (retinue_request_id_bytes / (retinue_max_request_id_bytes > 0)) >= 0.7
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has little room for request ids: lower request_id_ttl_s, or raise max_data_bytes."
+
+      - alert: RetinueRequestIdLimitReached
+        expr: max by (job) (increase(retinue_http_refusals_total{reason="request_id_limit"}[5m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} refuses new request ids: lower request_id_ttl_s, or raise max_data_bytes."
+
       - alert: RetinueJobsPaused
         expr: max by (job) (retinue_jobs_paused) == 1
         for: 1m

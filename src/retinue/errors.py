@@ -236,7 +236,7 @@ class OtherDirectory(Misdirected):
 
 
 class RequestIdReused(InvalidValue):
-    """The idempotency key was already used for a different request."""
+    """A write with this request id has taken effect, as `fields["version"]`. This request differs from it."""
 
     title = "Idempotency key used before"
     outcome = NOT_WRITTEN
@@ -327,6 +327,12 @@ class DataLimitReached(RetinueError):
     outcome = NOT_WRITTEN
 
 
+class RequestIdLimitReached(DataLimitReached):
+    """There is no room to remember a new request id. Lower `request_id_ttl_s`, or raise `max_data_bytes`."""
+
+    title = "Request id limit reached"
+
+
 class QuorumTimeout(RetinueError):
     """The outcome is unknown: the write timed out or its response was lost. It may be applied, now or later."""
 
@@ -335,6 +341,11 @@ class QuorumTimeout(RetinueError):
     resp_code = "UNKNOWN"
     exit_code = EXIT_UNKNOWN
     outcome = UNKNOWN
+
+    @property
+    def request_id(self) -> str:
+        """The id with which to repeat the write of a Python client; empty for other requests."""
+        return str(self.fields.get("request_id", ""))
 
 
 # --- locks of the Python client ---

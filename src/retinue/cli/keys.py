@@ -3,9 +3,10 @@
 import argparse
 import errno
 import json
+import shlex
 import sys
-from collections.abc import Mapping
-from contextlib import nullcontext, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -17,11 +18,22 @@ from retinue.cli.progress import spinner
 from retinue.cli.status import member_labels, show_status
 from retinue.client import arguments
 from retinue.client.blocking import Client, call
+from retinue.client.doubts import is_final, still_unknown
 from retinue.client.exchange import query_of
 from retinue.client.results import KeyValue, WriteReceipt
 from retinue.client.retries import DEFAULT_TIMEOUT_S
 from retinue.client.watching import KeyChange
-from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, TooLarge, Unreachable
+from retinue.core.request_ids import is_automatic
+from retinue.errors import (
+    EXIT_DONE,
+    NOT_WRITTEN,
+    BadRequest,
+    KeyNotFound,
+    QuorumTimeout,
+    RetinueError,
+    TooLarge,
+    Unreachable,
+)
 from retinue.plumbing.files import read_at_most
 from retinue.plumbing.parsing import SECONDS, quantity
 from retinue.plumbing.settings import VALUE_BYTES_MAX, named
@@ -89,7 +101,7 @@ def _register_writes(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     delete.add_argument("--yes", action="store_true", help="with --prefix: do not ask")
     for parser in (put, delete):
         parser.add_argument("--if-version", metavar="N", type=int, help="only if the key has this version")
-        parser.add_argument("--id", metavar="ID", default="", help="idempotency key: a retry with it is applied once")
+        parser.add_argument("--id", metavar="ID", default="", help="request id: a repeat within a day is applied once")
         parser.add_argument("--w", metavar="N", help="followers that must acknowledge: a number, majority or all")
         parser.add_argument("--timeout-ms", metavar="MS", type=float, help="deadline of the write")
         add_db_option(parser)
@@ -128,6 +140,25 @@ def _responds(url: str, ca: str | None) -> bool:
     return False
 
 
+@contextmanager
+def _repeatable(given_id: str) -> Iterator[None]:
+    """Around a write: add to an unknown outcome how to repeat the write.
+
+    An automatic `--id` comes from such an outcome, so a refusal of any request of its subcommand leaves that unknown.
+    """
+    try:
+        try:
+            yield
+        except RetinueError as error:
+            if is_automatic(given_id) and error.outcome == NOT_WRITTEN and not is_final(error):
+                raise still_unknown(error, request_id=given_id) from error
+            raise
+    except QuorumTimeout as unknown:
+        if unknown.request_id:
+            unknown.detail += f" To apply it only once, repeat this command with --id {shlex.quote(unknown.request_id)}"
+        raise
+
+
 def _put(parsed: argparse.Namespace) -> int:
     if (parsed.value is None) == (parsed.file is None):
         raise BadRequest("Give either a value or --file.")
@@ -137,7 +168,7 @@ def _put(parsed: argparse.Namespace) -> int:
     elif isinstance(value, bytes) and b"\0" not in value:  # A text file is stored as text.
         with suppress(UnicodeDecodeError):
             value = value.decode()
-    with _client(parsed) as client:
+    with _repeatable(parsed.id), _client(parsed) as client:
         receipt = client.put(
             parsed.key,
             value,
@@ -163,7 +194,7 @@ def _delete(parsed: argparse.Namespace) -> int:
         raise BadRequest("Give either a key or --prefix.")
     if parsed.prefix is not None:
         return _delete_prefix(parsed)
-    with _client(parsed) as client:
+    with _repeatable(parsed.id), _client(parsed) as client:
         receipt = client.delete(
             parsed.key,
             if_version=parsed.if_version,
@@ -179,7 +210,7 @@ def _delete_prefix(parsed: argparse.Namespace) -> int:
     if (parsed.if_version, parsed.w, parsed.timeout_ms) != (None, None, None):
         raise BadRequest("--if-version, --w and --timeout-ms are for one key: leave them out with --prefix.")
     prefix = arguments.deleted_prefix(parsed.prefix)
-    with retrying_client(parsed) as client:
+    with _repeatable(parsed.id), retrying_client(parsed) as client:
         count = _count(client, prefix)
         if count == 0:
             return _show_deleted(parsed, 0)

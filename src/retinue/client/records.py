@@ -1,11 +1,11 @@
 """The requests of `retinue export` and `retinue load`. Records stay encoded, so that numbers keep their digits."""
 
-import os
 from collections.abc import Mapping, Sequence
 
 import msgspec
 
 from retinue.client.blocking import Client
+from retinue.client.doubts import automatic_id
 from retinue.client.exchange import JSON, query_of
 from retinue.client.retries import DEFAULT_TIMEOUT_S
 from retinue.client.session import cluster_header
@@ -54,7 +54,7 @@ class RecordsClient:
 
         Without records this writes nothing, and only returns the leader's size limits for values and batches.
         """
-        headers = {"Content-Type": JSON, "Idempotency-Key": os.urandom(12).hex()}
+        headers = {"Content-Type": JSON, "Idempotency-Key": automatic_id()}
         return self._send("POST", "/records", b'{"records":[%b]}' % b",".join(records), headers, Loaded)
 
     def _send[T](self, method: str, path: str, body: bytes | None, headers: Mapping[str, str], schema: type[T]) -> T:

@@ -18,7 +18,7 @@
 
 All attempts of a write share one request id, so it is applied at most once.
 After an attempt with an unknown outcome, the caller gets `QuorumTimeout` in place of a refusal. The exception is a
-failed condition, which the leader makes final (`node/writes/failures.py`).
+refusal that the leader marks as final (`doubts.py`).
 """
 
 import logging
@@ -31,6 +31,7 @@ from typing import NoReturn
 import msgspec
 
 from retinue.client import arguments
+from retinue.client.doubts import still_unknown
 from retinue.client.exchange import (
     UPLOAD_BYTES,
     Address,
@@ -438,10 +439,11 @@ def _is_foreign(error: RetinueError, cluster: str) -> bool:
 
 
 def _without_leader(error: RetinueError) -> RetinueError:
-    """Turn a redirect to a leader that was already tried into `NoLeader`. Other errors are returned unchanged."""
-    leader = error.fields.get("leader")
-    if not isinstance(error, NotLeader) or not leader:
+    """Turn a refusal that names no leader, or one that was already tried, into `NoLeader`. Other errors stay."""
+    if not isinstance(error, NotLeader):
         return error
+    if not (leader := error.fields.get("leader")):
+        return NoLeader("No node that responds knows a leader: start the nodes that are down, or run `retinue doctor`.")
     return NoLeader(
         f"The last known leader, {leader}, does not respond or is no longer the leader: start it, or promote another "
         "node with `retinue promote`."
@@ -450,10 +452,4 @@ def _without_leader(error: RetinueError) -> RetinueError:
 
 def _final(error: RetinueError, in_doubt: bool) -> RetinueError:
     """The error to raise: `QuorumTimeout` with `error` as its cause, if an earlier attempt may still commit."""
-    if not in_doubt or error.outcome == UNKNOWN or error.fields.get("final"):
-        return error
-    unknown = QuorumTimeout(
-        f"An earlier attempt of this write may still take effect: read the key to see what happened. {error.detail}"
-    )
-    unknown.__cause__ = error
-    return unknown
+    return still_unknown(error) if in_doubt else error

@@ -16,7 +16,7 @@ from retinue.client.router import Router
 from retinue.client.turns import Turn
 from retinue.client.values import exactly, parsed, plain, typed
 from retinue.client.writing import NO_TAG
-from retinue.errors import BadRequest, ConditionFailed, WrongType
+from retinue.errors import BadRequest, ConditionFailed, QuorumTimeout, RetinueError, WrongType
 from retinue.plumbing.clock import now_s
 
 
@@ -70,12 +70,21 @@ class UpdateLoop:
         The function must not be applied to that result again.
         """
         try:
-            receipt = yield from self._router.replace(self._key, None, NO_TAG, None, self._request_id)
+            receipt = yield from self._router.replace(self._key, None, NO_TAG, None, request_id=self._request_id)
         except ConditionFailed as error:
             reraise_interruption(error)
             return False
         if not self._take_first_result(receipt):
-            yield from self._read()
+            try:
+                yield from self._read()
+            except RetinueError as error:  # Its outcome would deny the write.
+                reraise_interruption(error)
+                self._router.doubts.add(self._request_id)
+                raise QuorumTimeout(
+                    f"An earlier update of key {self._key!r} with this request id has taken effect, but the value "
+                    f"could not be read: {error.detail}",
+                    request_id=self._request_id,
+                ) from error
         return True
 
     def _read(self) -> Flow[None]:
@@ -105,7 +114,10 @@ class UpdateLoop:
             raise self._bad_result("is async: pass it to the update of an AsyncClient.")
         value = plain(self._key, self.value)
         self.value = self._read_back(value)
-        receipt = yield from self._router.replace(self._key, value, self._version, self._ttl_s, self._request_id)
+        # `_recall` has ended any doubt that came with the id.
+        receipt = yield from self._router.replace(
+            self._key, value, self._version, self._ttl_s, request_id=self._request_id, is_own=True
+        )
         if self._request_id:  # A concurrent call with the same id may have been faster.
             self._take_first_result(receipt)
 

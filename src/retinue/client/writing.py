@@ -1,8 +1,6 @@
 """The writes of `Client` and `AsyncClient`, without I/O. They are flows, like all operations in `router.py`."""
 
 import hashlib
-import itertools
-import os
 from collections.abc import Iterable, Mapping
 from typing import Any, TypedDict, Unpack
 
@@ -10,6 +8,7 @@ import msgspec
 
 from retinue.client import arguments
 from retinue.client.arguments import Duration, RequestId
+from retinue.client.doubts import Doubts, automatic_id, is_final, still_unknown
 from retinue.client.exchange import JSON, query_of, quoted
 from retinue.client.interruptions import reraise_interruption
 from retinue.client.results import ProvisionalTags, WriteReceipt, checked_fields, write_receipt
@@ -17,6 +16,7 @@ from retinue.client.retries import RETRY_HEADER, Flow, Retries
 from retinue.client.session import SessionState, cluster_header, version_of
 from retinue.client.values import json_body, value_fields
 from retinue.core.origin import base_version
+from retinue.core.request_ids import AUTOMATIC_PREFIX, is_automatic
 from retinue.errors import (
     UNKNOWN,
     BadRequest,
@@ -27,9 +27,6 @@ from retinue.errors import (
     QuorumTimeout,
     RetinueError,
 )
-
-CALLS_IN_DOUBT = 1000
-"""The number of conditional writes with an unknown outcome that a client remembers."""
 
 NO_TAG = '"0-0"'
 """An entity tag that no key has, whether or not it exists."""
@@ -43,6 +40,8 @@ class WriteOptions(TypedDict, total=False):
     w: int | str | None
     timeout_ms: float | None
     request_id: RequestId
+    is_own: bool
+    """The request id is not from the program, so it is in doubt only if this client has put it there."""
 
 
 class _Write(msgspec.Struct):
@@ -65,14 +64,13 @@ class _Write(msgspec.Struct):
 class Writing(Retries):
     """The write operations of one client.
 
-    It remembers the ETags of uncommitted versions, and the conditional writes whose outcome is unknown.
+    It remembers the ETags of uncommitted versions, and the request ids of writes whose outcome is unknown.
     """
 
     def __init__(self, nodes: str | Iterable[str], **options: Any) -> None:
         super().__init__(nodes, **options)
         self.tags = ProvisionalTags()
-        self._calls_in_doubt: dict[str, str] = {}
-        """The header `Retinue-Call` of each conditional write with an unknown outcome, by the caller's request id."""
+        self.doubts = Doubts()
 
     # --- operations ---
 
@@ -123,12 +121,12 @@ class Writing(Retries):
         return self._write_if(write, if_version, **options)
 
     def replace(
-        self, key: str, value: object, version: int | str, ttl_s: float | None, request_id: str
+        self, key: str, value: object, version: int | str, ttl_s: float | None, **options: Unpack[WriteOptions]
     ) -> Flow[WriteReceipt]:
         """The write of an update: replace the value that has `version`, and keep its TTL."""
         body = json_body(value_fields(value), key)
         write = _Write("POST", "/update/", key, body, {"Content-Type": JSON}, {"ttl": ttl_s})
-        return self._write_if(write, version, request_id=request_id)
+        return self._write_if(write, version, **options)
 
     def incr(self, key: str, by: int, ttl: Duration | None, request_id: RequestId) -> Flow[int]:
         """Add to a counter, and return the sum."""
@@ -166,20 +164,22 @@ class Writing(Retries):
     def delete_prefix(self, prefix: str, request_id: RequestId) -> Flow[int]:
         """Delete the keys with a prefix, page by page, and return their number."""
         prefix, given_id = arguments.deleted_prefix(prefix), arguments.idempotency_key(request_id)
-        deleted, pages, has_more = 0, itertools.count(), True
+        call_id, deleted, page, has_more = given_id or automatic_id(), 0, 0, True
         while has_more:
             write = _Write("DELETE", "/kv", None, None, {}, {"prefix": prefix})
             try:
-                receipt = yield from self._write(write, request_id=_page_id(given_id, next(pages)))
+                receipt = yield from self._write(write, request_id=_page_id(call_id, page), is_own=not given_id)
             except RetinueError as error:
                 reraise_interruption(error)
-                if not deleted:
+                if page == 0:
                     raise
+                self.doubts.add(call_id)
                 raise QuorumTimeout(
                     f"Only a part of the keys that begin with {prefix!r} is deleted, at least {deleted}: repeat the "
-                    f"call. {error.detail}"
+                    f"call. {error.detail}",
+                    request_id=call_id,
                 ) from error
-            deleted, has_more = deleted + receipt.answer["writes"], receipt.answer["more"]
+            deleted, page, has_more = deleted + receipt.answer["writes"], page + 1, receipt.answer["more"]
         return deleted
 
     # --- sending ---
@@ -212,33 +212,44 @@ class Writing(Retries):
         return receipt
 
     def _write(
-        self, write: _Write, *, w: int | str | None = None, timeout_ms: float | None = None, request_id: RequestId = ""
+        self,
+        write: _Write,
+        *,
+        w: int | str | None = None,
+        timeout_ms: float | None = None,
+        request_id: RequestId = "",
+        is_own: bool = False,
     ) -> Flow[WriteReceipt]:
         given_id = arguments.idempotency_key(request_id)
-        write.headers["Idempotency-Key"] = given_id or os.urandom(12).hex()
-        if given_id and write.is_conditional:
-            return self._call(given_id, write.headers, self._send_write(write, w, timeout_ms))
-        return self._send_write(write, w, timeout_ms)
+        write.headers["Idempotency-Key"] = given_id or automatic_id()
+        flow = self._send_write(write, w, timeout_ms)
+        return self._call(given_id, write, flow, is_own=is_own) if given_id else flow
 
-    def _call(self, request_id: str, headers: dict[str, str], flow: Flow[WriteReceipt]) -> Flow[WriteReceipt]:
-        """Send a conditional write that has a request id from the program, which may use that id again.
+    def _call(self, request_id: str, write: _Write, flow: Flow[WriteReceipt], *, is_own: bool) -> Flow[WriteReceipt]:
+        """Send a write with a request id that may have been used before, and may be used again (`doubts.py`).
 
         The header `Retinue-Call` tells the uses of the id apart, so a final failure ends only this use. If the outcome
         stays unknown, the next write with that id is sent as a retry of this one.
         """
-        calls = self._calls_in_doubt
-        if request_id in calls:
-            headers[RETRY_HEADER] = "true"
-        headers["Retinue-Call"] = calls.setdefault(request_id, os.urandom(4).hex())
-        for oldest in list(calls)[:-CALLS_IN_DOUBT]:
-            calls.pop(oldest, None)
+        is_repeat = self.doubts.is_repeat(request_id, is_own=is_own)
+        # A first attempt without a given id has no such header.
+        call = self.doubts.add(request_id, "" if is_repeat and is_automatic(request_id) else None)
+        if write.is_conditional and call:
+            write.headers["Retinue-Call"] = call
+        if is_repeat:
+            write.headers[RETRY_HEADER] = "true"
         try:
             receipt = yield from flow
         except RetinueError as error:
-            if error.outcome != UNKNOWN and (error.fields.get("final") or RETRY_HEADER not in headers):
-                calls.pop(request_id, None)
+            reraise_interruption(error)
+            if error.outcome == UNKNOWN:
+                self.doubts.add(request_id, call)  # A concurrent write with this id may have been refused meanwhile.
+            elif is_final(error) or not is_repeat:
+                self.doubts.settle(request_id)
+            else:
+                raise still_unknown(error, request_id=request_id) from error
             raise
-        calls.pop(request_id, None)
+        self.doubts.settle(request_id)
         return receipt
 
     def _send_write(self, write: _Write, w: int | str | None, timeout_ms: float | None) -> Flow[WriteReceipt]:
@@ -251,19 +262,23 @@ class Writing(Retries):
         sent, wait_s = self.seen.state, self._attempt_timeout_s(timeout_ms)
         cluster = _recovered_header(sent.cluster) if write.failing is None else cluster_header(sent.cluster)
         try:
-            response = yield from self.send_with_retries(
-                write.method, path, write.body, headers | cluster, at_leader=True, wait_s=wait_s
-            )
-        except Conflict as error:
-            reraise_interruption(error)
-            if not self.try_restart_session(sent, error):
-                raise
-            write = write.failing or write  # A version of the old cluster means nothing here.
-            headers = headers | write.headers | _recovered_header(self.seen.state.cluster)
-            response = yield from self.send_with_retries(
-                write.method, path, write.body, headers, at_leader=True, wait_s=wait_s
-            )
-        fields, etag = checked_fields(response, key, QuorumTimeout), response.headers.get("etag", "")
+            try:
+                response = yield from self.send_with_retries(
+                    write.method, path, write.body, headers | cluster, at_leader=True, wait_s=wait_s
+                )
+            except Conflict as error:
+                reraise_interruption(error)
+                if not self.try_restart_session(sent, error):
+                    raise
+                write = write.failing or write  # A version of the old cluster means nothing here.
+                headers = headers | write.headers | _recovered_header(self.seen.state.cluster)
+                response = yield from self.send_with_retries(
+                    write.method, path, write.body, headers, at_leader=True, wait_s=wait_s
+                )
+            fields, etag = checked_fields(response, key, QuorumTimeout), response.headers.get("etag", "")
+        except QuorumTimeout as unknown:
+            unknown.fields["request_id"] = headers["Idempotency-Key"]
+            raise
         if key is not None:
             self.tags.record(key, fields, etag)
         receipt = write_receipt(fields, etag)
@@ -310,9 +325,11 @@ def _batch_write(writes: bytes, tags: Mapping[str, str]) -> _Write:
 
 def _page_id(request_id: str, page: int) -> str:
     """The request id of one page of a delete. The first page has that of the call."""
-    if not request_id or page == 0:
+    if page == 0:
         return request_id
-    return hashlib.sha256(f"{request_id} {page}".encode()).hexdigest()
+    return (AUTOMATIC_PREFIX if is_automatic(request_id) else "") + hashlib.sha256(
+        f"{request_id} {page}".encode()
+    ).hexdigest()
 
 
 def _recovered_header(cluster: str) -> dict[str, str]:

@@ -66,7 +66,7 @@ Reading order
 1. `quorum`: the two counting rules, and who owns an epoch.
 2. `entries`: stored types. `messages`: wire types. `events`: the inputs and outputs of the core.
 3. `log`: versions with holes, and the trusted prefix. It applies entries to the keys and values in `keyspace/`, which
-   you need not read to understand the protocol.
+   you need not read to understand the protocol. `request_ids`: how it remembers chosen request ids for a day.
 4. `follower`: how a node responds to a leader. `Follower._acknowledge` is where it acknowledges writes.
    `readiness` decides when it has caught up enough to be offered for reads.
 5. `leader`: the write path. `Leadership.may_commit` is the commit rule. `progress` is the leader's state

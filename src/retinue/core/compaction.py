@@ -136,7 +136,7 @@ class Compaction:
             elif not self._is_due():
                 return
             self._begun, self._begun_bytes = log.trusted, log.written_bytes
-            self._slices = cut_slices(log.rows.live_items(), dict(log.requests), self._slice_bytes)
+            self._slices = cut_slices(log.rows.live_items(), log.saved_requests(), self._slice_bytes)
         budget, rows = min(self._paced(budget), MAX_SLICES * self._slice_bytes), 0
         while budget > 0 and rows < MAX_ROWS and self._slices is not None:
             part = next(self._slices, None)
@@ -171,7 +171,7 @@ class Compaction:
 
         Before that, a checkpoint would be larger than the log it replaces.
         """
-        return self._log.written_bytes - self._begun_bytes > max(self._log_bytes, 2 * self._log.rows.size_bytes)
+        return self._log.written_bytes - self._begun_bytes > max(self._log_bytes, 2 * self._log.state_bytes)
 
     def _drop(self, budget: int, snapshot_version: int | None) -> Iterator[Save]:
         """Truncate the log that neither a restart nor a follower needs, up to `budget` bytes."""

@@ -50,6 +50,8 @@ class VersionWaiter(msgspec.Struct, gc=False):
     acks: int | None
     deadline: float
     replayed: bool = False
+    differs: bool = False
+    """The version is that of another request with the same id. The client is refused once that one has committed."""
 
 
 class PendingVersion(msgspec.Struct):
@@ -111,17 +113,19 @@ class PendingVersions:
         pending = self.versions[entry.version] = PendingVersion(entry.version, self.leadership.replica.now, [], [])
         return pending
 
-    def join(self, version: int, write: Write, *, replayed: bool = False) -> PendingVersion:
+    def join(self, version: int, write: Write, *, replayed: bool = False, differs: bool = False) -> PendingVersion:
         """Make the client of a write wait for `version`.
 
         For a retry (`replayed`), that version may be committed and no longer tracked here. It is then added again.
+        A retry that `differs` from the first write waits for the commit, because that write may yet be lost.
         """
         if version not in self.versions:
             holders = self.leadership.holders(version)
             self.versions[version] = PendingVersion(version, self.leadership.replica.now, [], holders, committed=True)
         pending = self.versions[version]
-        pending.waiters.append(VersionWaiter(write.call_id, write.acks, write.deadline, replayed))
-        if write.acks is not None:
+        acks = None if differs else write.acks
+        pending.waiters.append(VersionWaiter(write.call_id, acks, write.deadline, replayed, differs))
+        if acks is not None:
             pending.has_own_quorum = True
         if write.deadline < math.inf:
             heapq.heappush(self._deadlines, (write.deadline, version))
@@ -167,6 +171,8 @@ class PendingVersions:
         result = Result(
             outcome, reason, pending.version, leadership.epoch, len(acked), required, acked, replayed=waiter.replayed
         )
+        if waiter.differs and outcome is _COMMITTED:
+            result = Result(Outcome.NOT_WRITTEN, Reason.REQUEST_ID_REUSED, pending.version, is_final=True)
         leadership.reply(waiter.call_id, result)
 
     def _reply_early(self, pending: PendingVersion, until: float, reason: Reason) -> None:

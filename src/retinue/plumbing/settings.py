@@ -441,7 +441,7 @@ class Settings:
     )
     log_retention: int = _setting(
         integer(0, COUNT_MAX),
-        "number of past versions to keep for watches, for followers that catch up, and to recognise retried writes",
+        "number of past versions to keep for watches, for followers that catch up, and for automatic request ids",
         100_000,
         unit="versions",
     )
@@ -449,6 +449,12 @@ class Settings:
         seconds(1, 365 * 86_400),
         "age at which past changes are no longer served to watches, and leave the disk",
         3600.0,
+        unit="s",
+    )
+    request_id_ttl_s: float = _setting(
+        seconds(1, 365 * 86_400),
+        "time for which a request id that the caller chose is remembered, so that a repeated write is applied once",
+        86_400.0,
         unit="s",
     )
     min_free_bytes: int = _setting(

@@ -15,6 +15,7 @@ JOBS_PAUSED = (
 """The warning for `Status.jobs_paused`."""
 
 DATA_LIMIT_SHARE, FULL_SHARE = 0.9, 0.999
+REQUEST_ID_SHARE = 0.7
 RECENT_REFUSAL_S = 300
 SLOW_SYNC_MS = 100
 
@@ -165,6 +166,10 @@ class Status(Struct, frozen=True, kw_only=True):
     data_limit_refusal_s: Annotated[
         float | None, _about("Seconds since this node last refused a write at max_data_bytes; null if it never has")
     ] = None
+    request_id_bytes: Annotated[int, _about("Size of the chosen request ids that this node remembers")] = 0
+    max_request_id_bytes: Annotated[
+        int, _about("Size of these ids at which new ones are refused: an eighth of max_data_bytes; 0 for no limit")
+    ] = 0
     jobs_paused: Annotated[
         bool, _about("Whether this node leads and hands out no jobs, because their results might not fit")
     ] = False
@@ -217,6 +222,11 @@ class Status(Struct, frozen=True, kw_only=True):
     def data_share(self) -> float:
         """The size of the data as a fraction of its limit."""
         return self.data_bytes / self.max_data_bytes if self.max_data_bytes else 0.0
+
+    @property
+    def request_id_share(self) -> float:
+        """The size of the chosen request ids as a fraction of its limit."""
+        return self.request_id_bytes / self.max_request_id_bytes if self.max_request_id_bytes else 0.0
 
     @property
     def is_full(self) -> bool:

@@ -36,6 +36,8 @@ class Check(StrEnum):
     """A node's disk takes more than `SLOW_SYNC_MS` ms for most of its recent syncs."""
     DATA_LIMIT = auto()
     """The data has reached `DATA_LIMIT_SHARE` times `max_data_bytes`."""
+    REQUEST_IDS = auto()
+    """The remembered request ids have reached `REQUEST_ID_SHARE` times their limit."""
     JOBS_PAUSED = auto()
     """The leader hands out no jobs, because their results might not fit."""
     WORKERS = auto()

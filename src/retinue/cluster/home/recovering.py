@@ -17,6 +17,7 @@ from retinue.core.entries import Configuration, Image
 from retinue.core.keyspace.names import DATABASES_FLAG, likely_mark
 from retinue.core.log import Log
 from retinue.core.origin import BASE_STEP, successor_id
+from retinue.core.request_ids import SavedRequests
 from retinue.errors import ClusterError, DiskFull
 from retinue.node.admin import tickets
 from retinue.node.storage.directory import DataDirectory
@@ -55,7 +56,9 @@ def recover(home: Home, old_cluster_id: str) -> Recovered:
             metadata.setdefault(DATABASES_FLAG, mark)
         items = ((key, log.rows[key]) for key in log.rows)  # A stream may lack the patches of a hole.
         rows = ((key, msgspec.structs.replace(made_consistent(row), version=base, epoch=0)) for key, row in items)
-        requests = {request_id: (base, fingerprint) for request_id, (_, fingerprint) in log.requests.items()}
+        recent = {request_id: (base, fingerprint) for request_id, (_, fingerprint) in log.requests.items()}
+        log.kept.move_to(base)
+        requests = SavedRequests(recent, log.kept, base)
         directory = DataDirectory(home.data_dir)
         try:
             with staged_store(home.data_dir, founding.first_meta(home, home.identity())) as store:

@@ -13,6 +13,7 @@ import random
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
+from retinue.core.request_ids import AUTOMATIC_PREFIX
 from retinue.lab.histories.history import PRESENT, Level, Operation, OperationKind, OperationOutcome
 
 RETRY_PAUSE_S = 0.03
@@ -83,7 +84,7 @@ class RecordingClient:
     async def _write(self, kind: OperationKind, key: str, expected: int | None, retry_ms: float) -> Operation:
         self._count += 1
         value = f"{self.name}-{self._count}" if kind is OperationKind.PUT else None
-        request_id = f"{self.name}.{self._count}"
+        request_id = f"{AUTOMATIC_PREFIX}{self.name}.{self._count}"
         invoked_ms = self._system.now_ms()
         result = Observation(OperationOutcome.UNKNOWN)  # kept if this task is cancelled: the write may be in flight
         try:

@@ -24,7 +24,8 @@ import msgspec
 
 from retinue.core.entries import Change, Kind
 from retinue.core.events import Condition, Event, Outcome, ReadResult, Reason, Result, SessionRead, StrongRead
-from retinue.core.replica import Replica
+from retinue.core.replica import Limits, Replica
+from retinue.core.request_ids import AUTOMATIC_PREFIX
 from retinue.lab.histories.history import ABSENT, PRESENT, Level, Operation, OperationKind, OperationOutcome
 from retinue.lab.simulator.cluster import SimulatedCluster
 from retinue.lab.simulator.network import Call, CallResult, NoResponse, Query
@@ -288,7 +289,10 @@ class SimulatedClient:
 
         `expected`: the condition on the first key. `unchanged`: keys and the versions that they must still have.
         """
-        request_id, invoked_ms = f"{self.name}-{self._count}", self.time.now_ms
+        # A short log forgets an automatic id before the retries have ended.
+        is_automatic = self._count % 2 and self.cluster.setup.limits.retention >= Limits().retention
+        prefix = AUTOMATIC_PREFIX if is_automatic else ""
+        request_id, invoked_ms = f"{prefix}{self.name}-{self._count}", self.time.now_ms
         conditions = unchanged if expected is None else ((next(iter(parts)), expected), *unchanged)
         if conditions:
             self.cluster.oracle.conditions[request_id] = conditions

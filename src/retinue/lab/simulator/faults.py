@@ -556,13 +556,13 @@ def draw_mixed(rng: random.Random) -> SeedPlan:
 
 
 def _draw_workload(rng: random.Random, compacting: bool) -> Workload:
-    """A workload; without retries if request ids are dropped early, because a retry could then write again."""
+    """A workload. If the log is short, it has many retries, so that some come after the log has forgotten their id."""
     return Workload(
         registers=tuple(f"r{number}" for number in range(rng.choice((1, 2, 3)))),
         mix=rng.choice(((30, 30, 8, 5, 5, 4, 6, 6), (45, 20, 5, 4, 4, 2, 4, 3), (15, 40, 12, 8, 8, 4, 6, 8))),
         think_ms=rng.choice((4.0, 15.0, 50.0)),
         timeout_ms=rng.choice((120.0, 300.0, 600.0)),
-        attempts=1 if compacting else rng.choice((1, 3, 6)),
+        attempts=6 if compacting else rng.choice((1, 3, 6)),
     )
 
 
@@ -665,6 +665,13 @@ def draw_impatient(rng: random.Random) -> SeedPlan:
         limits=msgspec.structs.replace(plan.limits, retention=100_000),
         client_lateness=0.3,
     )
+
+
+def draw_forgetful(rng: random.Random) -> SeedPlan:
+    """A plan with a short log and lost responses, so that clients retry after the log has forgotten their ids."""
+    plan = draw_impatient(rng)
+    limits = msgspec.structs.replace(plan.limits, retention=8, log_bytes=0)
+    return msgspec.structs.replace(plan, limits=limits, clients=7, client_loss=0.05, client_lateness=0.0)
 
 
 def draw_replaced(rng: random.Random) -> SeedPlan:
@@ -811,8 +818,7 @@ def draw_collections(rng: random.Random) -> SeedPlan:
     plan = _changed(plan, faults, clients=1, duration_ms=plan.duration_ms / 2)
     if rng.random() < 0.5:
         limits = msgspec.structs.replace(plan.limits, retention=8, log_bytes=0)
-        workload = msgspec.structs.replace(plan.workload, attempts=1)
-        plan = _changed(plan, {}, limits=limits, workload=workload, client_lateness=0.0)
+        plan = _changed(plan, {}, limits=limits, client_lateness=0.0)
     return _with_collections(plan, rng, think_ms=rng.choice((8.0, 30.0)))
 
 

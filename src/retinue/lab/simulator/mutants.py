@@ -6,6 +6,8 @@ client. The decorator's text is the rule that it breaks. Its name on the command
 checks do not test that rule.
 """
 
+import math
+
 import msgspec
 
 from retinue.core.election import Election
@@ -24,11 +26,13 @@ from retinue.core.events import (
 )
 from retinue.core.follower import Follower
 from retinue.core.leader import Leadership
+from retinue.core.log import Log
 from retinue.core.long_steps import LongSteps
 from retinue.core.messages import LongStep, PreVoteResponse, Promise, Request
 from retinue.core.progress import Progress
 from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
+from retinue.core.request_ids import KeptIds, SavedRequests
 from retinue.core.takeover import Merge, Takeover
 from retinue.core.waits import PendingVersion
 from retinue.lab.simulator import circuit_mutants, collection_mutants, executor_mutants, lease_mutants, member_mutants
@@ -39,6 +43,7 @@ from retinue.lab.simulator.faults import (
     draw_deserted,
     draw_disaster,
     draw_elected,
+    draw_forgetful,
     draw_impatient,
     draw_injected,
     draw_long_steps,
@@ -366,6 +371,19 @@ def _with_one_key(entry: Entry) -> Entry:
 class _FirstSliceIsAll(SimulatedDisk):
     def save_slice(self, save: SaveSlice) -> None:
         super().save_slice(msgspec.structs.replace(save, is_last=True))
+
+
+@mutant("a chosen request id outlasts the log", draw_forgetful)
+class _ChosenIdsForgotten(Log):
+    def forget_requests(self, upto: int, most: float = math.inf) -> None:
+        super().forget_requests(upto, most)
+        self.kept = KeptIds()
+
+
+@mutant("a checkpoint or snapshot has the kept request ids", draw_forgetful)
+class _KeptIdsNotSaved(Log):
+    def saved_requests(self) -> SavedRequests:
+        return SavedRequests(self.requests, KeptIds(), self.trusted)
 
 
 @mutant("nothing is sent before it is durable")

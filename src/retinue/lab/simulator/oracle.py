@@ -203,16 +203,21 @@ class Oracle:
             )
 
     def replay(self) -> None:
-        """At the end, check that every decided conditional write met its conditions in the state before it.
+        """At the end, check that no request is decided twice, and that every conditional write met its conditions.
 
-        The check stops at the first version whose entry is unknown.
+        The second check stops at the first version whose entry is unknown.
         """
+        first_versions: dict[str, int] = {}
+        for version, decided in sorted(self.decided.items()):
+            for request_id in filter(str.isascii, decided.request_ids()):
+                if (first := first_versions.setdefault(request_id, version)) != version:
+                    self.report("one version per request", f"{request_id}: {first} and {version}")
         state: dict[str, int] = {}
         for version in range(1, max(self.decided, default=0) + 1):
             entry = self.decided.get(version)
             if entry is None:
                 return
-            for key, expected in self.conditions.get(entry.request_id, ()):
+            for key, expected in self.conditions.get(next(iter(entry.request_ids()), ""), ()):
                 current = state.get(key, 0)
                 if expected != (PRESENT if expected == PRESENT and current else current):
                     detail = f"version {version} ({entry.request_id}) wanted {key} at {expected}, it was at {current}"

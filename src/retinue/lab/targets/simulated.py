@@ -25,6 +25,7 @@ from retinue.core.events import (
     StrongRead,
 )
 from retinue.core.replica import Replica
+from retinue.core.request_ids import AUTOMATIC_PREFIX
 from retinue.errors import EXIT_VIOLATION, ClusterError, RetinueError
 from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import NetworkConditions
@@ -145,7 +146,7 @@ class SimulatedTarget(Target):
             timeout_ms = Settings.write_timeout_ms + self._cluster.network.delays.largest_ms
         deadline = begun_ms + timeout_ms
         self._writes += 1
-        request_id = request_id or f"simulated-write-{self._writes}"  # the oracle identifies writes by it
+        request_id = request_id or f"{AUTOMATIC_PREFIX}simulated-{self._writes}"  # the oracle identifies writes by it
         acks = None if quorum == self._quorum else quorum
         request = self._cluster.write_request(self._leader, [change], deadline, request_id, conditions, acks)
         result = await self._call(self._leader, request, timeout_ms, request_id)

@@ -76,7 +76,7 @@ class History:
         unsaved = [note for note in old if note.version > log.covered][:1]
         self._notes = [note for note in notes if note not in old[:-1] or note in unsaved]
         # A checkpoint writes the whole state. So a large state waits longer, and age costs `log_bytes` in a period.
-        periods = log.rows.size_bytes / self._replica.limits.log_bytes
+        periods = log.state_bytes / self._replica.limits.log_bytes
         overdue = [note for note in unsaved if note.wall_ms <= now_ms - periods * self._period_ms]
         compaction.aged = min(log.trusted, old[-1].version if old else 0)
         compaction.overdue = min(log.trusted, overdue[0].version if overdue else 0)

@@ -8,6 +8,7 @@ import msgspec
 from retinue.core.events import LoadSnapshot, Received
 from retinue.core.keyspace.table import Table
 from retinue.core.log import LoadedState, Log
+from retinue.core.request_ids import KeptIds
 from retinue.errors import NotServing
 
 
@@ -22,7 +23,7 @@ class LoadingTable(Table):
 
 def load_snapshot(log: Log, effect: LoadSnapshot) -> Generator[None, None, Received]:
     """The task that loads a snapshot. The core must get no other event before the one that this returns."""
-    old, log.rows = log.rows, LoadingTable()
+    old, log.rows, log.kept = log.rows, LoadingTable(), KeptIds()
     yield from old.release()
     del old
     state = LoadedState(effect.snapshot.slices, log.garbage)

@@ -78,7 +78,7 @@ class Executor:
         self.workers = Workers(queue, limits, self.data_limit, self.pop_receipts)
         self.admission = self.admission_class(queue, limits, self.data_limit, self.workers)
         conflicts = self.conflicts_class(queue)
-        self.fast_paths = FastPaths(queue, conflicts, self.data_limit, self.watched_keys)
+        self.fast_paths = FastPaths(queue, conflicts, self.data_limit, self.watched_keys, self.admission.chosen_ids)
         self.saved_scripts = SavedScripts(queue)
         self.messages = messages = self.messages_class(queue)
         self.circuits = self.circuits_class(queue, self.pop_receipts, messages)

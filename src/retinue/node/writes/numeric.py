@@ -2,8 +2,8 @@
 
 They share an entry with other writes, as Redis commands do. A retry must get the same number, also from another leader
 that knows the entry only from a snapshot. So the number is stored among the entry's request ids, and is kept as long.
-A result is two *words* of 32 bits, the size of a fingerprint. Each word but 0 is the fingerprint of a further id. No
-client can send these ids, because they are not ASCII.
+A result is two *words* of 32 bits, the size of a fingerprint. Each word but 0 is the fingerprint of a further id
+(`core/request_ids.py`).
 """
 
 import struct
@@ -14,6 +14,7 @@ from zlib import crc32
 from retinue.core.entries import Change, CollectionRow, Encoding, Kind, content_of
 from retinue.core.events import Result
 from retinue.core.log import Log
+from retinue.core.request_ids import word_ids
 from retinue.errors import Conflict, RetinueError, WrongType
 from retinue.node.integers import INTEGER_MAX, INTEGER_MIN, parse_integer
 from retinue.node.writes.batch import Finish, State
@@ -38,7 +39,6 @@ class NumericCommand:
         self.error: RetinueError | None = None
         """After `run`: why the command has written nothing."""
         self._fingerprint = crc32(request.encode())
-        self._word_ids = f"{request_id}\N{PLUS-MINUS SIGN}0", f"{request_id}\N{PLUS-MINUS SIGN}1"
 
     @property
     def needs_confirmation(self) -> bool:
@@ -58,7 +58,7 @@ class NumericCommand:
             return ()
         self.error = None
         if self.request_id:
-            words = zip(self._word_ids, self.words, strict=True)
+            words = zip(word_ids(self.request_id), self.words, strict=True)
             state.fingerprints = {self.request_id: self._fingerprint} | {each: word for each, word in words if word}
         return writes
 
@@ -75,8 +75,7 @@ class NumericCommand:
         if (known := log.request(self.request_id)) is None:
             return None
         version, _ = known
-        records = [log.request(each) or (version, 0) for each in self._word_ids]
-        self.words = tuple(word if its_version == version else 0 for its_version, word in records)
+        self.words = log.result_words(self.request_id, version)
         self.error = None
         return SoloWrite(
             [Change(Kind.NOOP, "")],

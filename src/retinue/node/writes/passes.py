@@ -190,7 +190,11 @@ class PassRunner:
         # The first command of a lane has either held its keys since before the wake, or is behind the waiter.
         if not is_first and self._waiters.deferred and self._waiters.is_deferred(keys):
             return None
-        if (admitted := self._admission.admit(lane, command, writes, batch)) is command:
+        if state.fingerprints:
+            admitted = self._admission.admit_once(lane, command, writes, batch, state.fingerprints)
+        else:
+            admitted = self._admission.admit(lane, command, writes, batch)
+        if admitted is command:
             self._append(writes, state)
             # The ids of taken jobs share the entry of their pop. A large entry leaves them to the next tick.
             if TAKEN_JOBS_NAME in keys and free_bytes - batch.free_bytes <= self._admission.limits.entry_bytes // 2:

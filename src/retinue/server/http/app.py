@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from starlette.responses import Response
 
 from retinue.errors import MethodNotAllowed, NotFound, NotLeader, Overloaded, RetinueError
-from retinue.node.refusals import CONNECTION_LIMIT, REASONS
+from retinue.node.refusals import CONNECTION_LIMIT, REASONS, reason_of
 from retinue.node.status.keyspace import LongestLists
 from retinue.node.versions import check_cluster
 from retinue.server.feed.feed import LiveFeed
@@ -143,8 +143,7 @@ class HttpApp:
                 response = await route.handler(request)
         except RetinueError as error:
             if error.resp_code in REASONS and not (request.route and request.route.probe):
-                is_at_limit = request.connection.in_reserve
-                self.metrics.refusals[CONNECTION_LIMIT if is_at_limit else REASONS[error.resp_code]] += 1
+                self.metrics.refusals[CONNECTION_LIMIT if request.connection.in_reserve else reason_of(error)] += 1
             response = _error_response(request, error)
         except Exception as error:
             path = "" if request.route is None else request.route.path

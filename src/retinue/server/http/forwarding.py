@@ -54,6 +54,7 @@ _NOT_IN_REQUEST = _OF_ONE_HOP | {
     "proxy-authorization",
     "retinue-forward",
     "retinue-directory",
+    "user-agent",
 }
 # Headers of the leader's response that this node replaces with its own.
 _NOT_IN_RESPONSE = _OF_ONE_HOP | {"cache-control", "date", "retinue-cluster", "x-content-type-options"}

@@ -10,7 +10,7 @@ from prometheus_client import CollectorRegistry, Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
 
-from retinue.node.refusals import CONNECTION_LIMIT, REASONS
+from retinue.node.refusals import CONNECTION_LIMIT, REASONS, REQUEST_ID_LIMIT
 from retinue.node.status.reports import cluster_status
 from retinue.plumbing import clock
 from retinue.plumbing.status import FollowerStatus, Status, descriptions
@@ -25,7 +25,7 @@ DURATION_BUCKETS_S = (1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05,
 # The fields of the status that are gauges. A number's help text is its description.
 _NUMBERS = (
     *("epoch", "trusted", "last_version", "commit", "floor", "keys", "data_bytes", "max_data_bytes"),
-    *("pending_writes", "watchers", "write_quorum", "disk_free_bytes"),
+    *("pending_writes", "watchers", "write_quorum", "disk_free_bytes", "request_id_bytes", "max_request_id_bytes"),
 )
 _FLAGS = {
     "serving": "1 on the node that accepts writes",
@@ -164,7 +164,7 @@ class RequestMetrics(Collector):
 
     def __init__(self) -> None:
         self.in_flight = 0
-        self.refusals = dict.fromkeys([*REASONS.values(), CONNECTION_LIMIT], 0)
+        self.refusals = dict.fromkeys([*REASONS.values(), CONNECTION_LIMIT, REQUEST_ID_LIMIT], 0)
         self._completed = defaultdict[tuple[str, str, int], int](int)
         self._in_buckets = defaultdict[tuple[str, str], list[int]](lambda: [0] * (len(DURATION_BUCKETS_S) + 1))
         self._sums_s = defaultdict[tuple[str, str], float](float)

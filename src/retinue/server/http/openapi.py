@@ -40,7 +40,7 @@ This document has the cluster members and limits of the node that serves it, as 
 
 A write of one value accepts `If-Match: "<version>"` and `If-None-Match: *` (412 with the current version if the
 condition fails). Every write accepts `Idempotency-Key` (a retry returns the first result; a different request with the
-same key is 422).
+same key is 422). A key is remembered for a day by default, unless it begins with `~auto~`.
 The `ETag` of a value that is not known to be committed is `"<version>-<epoch>"`: use that tag, not the version alone.
 
 A write with `ttl` stores a value that expires. Responses give the time as `expires_ms`, and reads also in the header
@@ -72,7 +72,7 @@ _STATUS_DESCRIPTIONS = {
     500: "Internal error",
     503: "Temporarily unavailable; nothing was written",
     504: "Timed out; the outcome of the write is not known yet",
-    507: "The data has reached max_data_bytes; nothing was written",
+    507: "The data or the remembered idempotency keys have reached their limit; nothing was written",
 }
 _ERRORS_ANYWHERE = (400, 421, 429, 431, 500, 503)
 _ERRORS_UNLESS_PUBLIC = (401, 403, 409)
