@@ -1,6 +1,7 @@
 """docs/reference/limits.md: its values are those of the settings and the source, and a node responds as it says."""
 
 import re
+import uuid
 from contextlib import closing
 
 import pytest
@@ -8,8 +9,10 @@ import pytest
 from retinue.cli.local_options import MAX_FOLLOWERS
 from retinue.core.keyspace.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.core.replica import Limits
+from retinue.core.request_ids import KeptIds, stamp_id
 from retinue.node.limits import ITEM_BYTES, StepLimits
-from retinue.node.memory import data_bytes_within
+from retinue.node.memory import REQUEST_ID_MARGIN, data_bytes_within
+from retinue.node.writes.admission import REQUEST_ID_FRACTION
 from retinue.node.writes.commands import LISTED_KEYS
 from retinue.plumbing.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
 from retinue.server.feed import feed
@@ -46,6 +49,16 @@ def test_the_defaults_are_those_of_the_settings():
             assert amount(limit) * (1000 if name.endswith("_ms") else 1) == getattr(DEFAULTS, name), name
     limits = {each.name for each in DEFINITIONS if re.search(r"^max_(?!delay)|_limit|_bytes$", each.name)}
     assert limits <= dict(stated).keys()
+
+
+@pytest.mark.parametrize("gibibytes", [1, 4])
+def test_so_many_request_ids_fit(gibibytes):
+    kept, request_id = KeptIds(), str(uuid.uuid4())
+    kept.add(10**8, {request_id: 0xFFFFFFFF, stamp_id(request_id): 1_800_000_000})
+    count = data_bytes_within(gibibytes << 30, DEFAULTS) * REQUEST_ID_FRACTION / kept.size_bytes
+    _, stated_count, stated_rate = row(f"ids-{gibibytes}")
+    assert 0.9 < amount(stated_count) / count <= 1
+    assert 0.9 < amount(stated_rate) * DEFAULTS.request_id_ttl_s * (1 + REQUEST_ID_MARGIN) / count <= 1
 
 
 def test_the_other_values_are_those_of_the_source():

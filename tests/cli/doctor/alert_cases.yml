@@ -166,6 +166,29 @@ tests:
             exp_annotations:
               summary: "retinue is at 85% of max_data_bytes: delete keys, or raise it."
 
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_request_id_bytes{job="retinue",instance="a"}', values: "60 60 75x5"}
+      - {series: 'retinue_max_request_id_bytes{job="retinue",instance="a"}', values: "100x7"}
+      - {series: 'retinue_request_id_bytes{job="retinue-unlimited",instance="b"}', values: "70x7"}
+      - {series: 'retinue_max_request_id_bytes{job="retinue-unlimited",instance="b"}', values: "0x7"}
+      - {series: 'retinue_http_refusals_total{job="retinue",instance="a",reason="request_id_limit"}', values: "0x4 1x2"}
+    alert_rule_test:
+      - {alertname: RetinueRequestIdsNearlyFull, eval_time: 2m}
+      - alertname: RetinueRequestIdsNearlyFull
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: retinue, severity: warning}
+            exp_annotations:
+              summary: "retinue has little room for request ids: lower request_id_ttl_s, or raise max_data_bytes."
+      - {alertname: RetinueRequestIdLimitReached, eval_time: 4m}
+      - alertname: RetinueRequestIdLimitReached
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: retinue, severity: critical}
+            exp_annotations:
+              summary: "retinue refuses new request ids: lower request_id_ttl_s, or raise max_data_bytes."
+
   # First a Redis client is refused, later an HTTP client.
   - interval: 1m
     input_series:
