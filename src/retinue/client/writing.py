@@ -327,9 +327,8 @@ def _page_id(request_id: str, page: int) -> str:
     """The request id of one page of a delete. The first page has that of the call."""
     if page == 0:
         return request_id
-    return (AUTOMATIC_PREFIX if is_automatic(request_id) else "") + hashlib.sha256(
-        f"{request_id} {page}".encode()
-    ).hexdigest()
+    digest = hashlib.sha256(f"{request_id} {page}".encode()).hexdigest()
+    return AUTOMATIC_PREFIX + digest if is_automatic(request_id) else digest
 
 
 def _recovered_header(cluster: str) -> dict[str, str]:
