@@ -157,8 +157,6 @@ def test_an_invalid_token_is_not_printed(
         (errors.KeyNotFound("No."), 3),
         (errors.NoQuorum("No."), 4),
         (errors.NoLeader("No."), 4),
-        (errors.NotLeader("No."), 4),
-        (errors.QuorumTimeout("No."), 6),
         (errors.ConditionFailed("No.", current=4), 1),
         (None, 6),
         ((200, b"<html>"), 1),
@@ -174,6 +172,17 @@ def test_exit_codes(make_node: MakeNode, capsys: pytest.CaptureFixture[str], scr
     assert json.loads(printed.out)["detail"] == printed.err.removeprefix("retinue: ").strip()
     if isinstance(scripted, RetinueError):
         assert json.loads(printed.out) == scripted.problem()
+
+
+def test_a_node_that_knows_no_leader_reports_that(make_node: MakeNode, capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.main(["delete", "k", "--json", "--url", make_node(errors.NotLeader("No.")).url]) == 4
+    assert json.loads(capsys.readouterr().out)["type"] == errors.NoLeader.problem_type()
+
+
+def test_an_unknown_outcome_names_its_id(make_node: MakeNode, capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.main(["delete", "k", "--id", "7", "--json", "--url", make_node(errors.QuorumTimeout("No.")).url]) == 6
+    detail = "No. To apply it only once, repeat this command with --id 7"
+    assert json.loads(capsys.readouterr().out) == errors.QuorumTimeout(detail, request_id="7").problem()
 
 
 def test_other_nodes_are_tried_and_the_leader_is_followed(

@@ -220,7 +220,7 @@ class Writing(Retries):
         request_id: RequestId = "",
         is_own: bool = False,
     ) -> Flow[WriteReceipt]:
-        given_id = arguments.idempotency_key(request_id)
+        given_id = "" if request_id == "" else arguments.idempotency_key(request_id)  # Most writes save the call.
         write.headers["Idempotency-Key"] = given_id or automatic_id()
         flow = self._send_write(write, w, timeout_ms)
         return self._call(given_id, write, flow, is_own=is_own) if given_id else flow
