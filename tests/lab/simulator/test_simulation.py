@@ -20,6 +20,7 @@ from retinue.lab.simulator.collection_model import Value, value_of
 from retinue.lab.simulator.disk import SimulatedDisk
 from retinue.lab.simulator.faults import (
     draw_collections,
+    draw_forgetful,
     draw_long_steps,
     draw_plan,
     draw_rolled_back,
@@ -37,8 +38,8 @@ KILLED_BY = {
     "abandoned-pops-kept": 0,
     "acknowledges-before-durable": 0,
     "announcements-last": 1,
-    "answered-reads-repeated": 67,
-    "any-disk-votes": 74,
+    "answered-reads-repeated": 8,
+    "any-disk-votes": 73,
     "batches-break": 8,
     "blocking-shares-round": 1,
     "busy-leader-is-missed": 3,
@@ -51,13 +52,13 @@ KILLED_BY = {
     "delays-are-shared": 0,
     "dirty-reads": 0,
     "fence-does-not-wait": 0,
-    "first-part-is-all": 72,
+    "first-part-is-all": 18,
     "first-slice-is-all": 4,
     "founds-with-the-fewest": 6,
     "holes-left-open": 2,
     "horizons-not-awaited": 0,
     "inherited-receipts-dropped": 8,
-    "ignores-lease": 11,
+    "ignores-lease": 18,
     "injected-entries-count": 21,
     "kept-ids-not-saved": 0,
     "lane-goes-on": 2,
@@ -65,10 +66,10 @@ KILLED_BY = {
     "lost-pops-stay": 0,
     "lost-reads-dropped": 1,
     "merge-takes-lowest-epoch": 7,
-    "messages-horizon-ignored": 6,
+    "messages-horizon-ignored": 5,
     "messages-not-replayed": 1,
     "no-collections-flag": 0,
-    "no-epoch-check": 0,
+    "no-epoch-check": 2,
     "no-loss-accepted": 2,
     "no-ops-unrecorded": 2,
     "no-question": 89,
@@ -78,30 +79,30 @@ KILLED_BY = {
     "no-request-id-check": 3,
     "older-link-stays": 2,
     "one-acknowledgement-too-few": 1,
-    "one-bound-follower-too-few": 5,
+    "one-bound-follower-too-few": 10,
     "one-promise-too-few": 31,
     "only-last-write-logged": 0,
     "overtakes-batches": 4,
     "overtakes-flushes": 4,
-    "overtakes-readers": 4,
+    "overtakes-readers": 13,
     "patches-not-merged": 0,
     "patches-overtake": 0,
     "pipelines-overlap": 4,
     "promise-not-durable": 1,
-    "reads-before-recovery": 30,
+    "reads-before-recovery": 1,
     "reads-give-no-token": 5,
     "reads-overtake": 0,
     "reads-past-closed-batch": 1,
     "reads-past-holes": 1,
     "reads-without-lease": 1,
-    "receipts-have-no-owner": 0,
+    "receipts-have-no-owner": 1,
     "records-horizon-ignored": 3,
     "refused-retry-is-definite": 2,
-    "renewed-values-expire": 4,
+    "renewed-values-expire": 3,
     "replies-before-entry": 4,
     "replies-unconfirmed": 3,
     "reproposals-keep-old-epoch": 0,
-    "rollback-unnoticed": 3,
+    "rollback-unnoticed": 7,
     "rounds-follow-reads": 1,
     "runs-during-transfer": 99,
     "sessions-see-pending": 5,
@@ -112,10 +113,10 @@ KILLED_BY = {
     "transfers-undrained": 35,
     "trusts-any-prefix": 29,
     "unconfirmed-reads": 0,
-    "unknown-pops-kept": 12,
+    "unknown-pops-kept": 11,
     "unsafe-fence-ignored": 3,
     "versions-come-later": 3,
-    "waiting-holds-nothing": 4,
+    "waiting-holds-nothing": 33,
     "wake-not-passed-on": 3,
     "watched-keys-forgotten": 10,
     "wiped-nodes-vote": 5,
@@ -177,6 +178,14 @@ def test_no_seed_with_member_changes_violates_an_invariant(seeds: range) -> None
 def test_no_seed_with_a_disk_that_is_set_back_violates_an_invariant(seeds: range) -> None:
     for seed in seeds:
         report = Simulation(seed, plan=draw_rolled_back(random.Random(f"plan {seed}"))).run()
+        assert not report.violations, f"seed {seed}: {report.violations}"
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("seeds", [range(38, 43), *campaign_seeds(43, 1_000, 100)], ids=str)
+def test_no_seed_with_retries_after_a_compaction_violates_an_invariant(seeds: range) -> None:
+    for seed in seeds:
+        report = Simulation(seed, plan=draw_forgetful(random.Random(f"plan {seed}"))).run()
         assert not report.violations, f"seed {seed}: {report.violations}"
 
 

@@ -5,6 +5,7 @@
 * No version has two different committed entries.
 * A version is acknowledged only for the requests of its entry, and a request for one version only.
 * Every conditional write that was committed met its condition.
+* Every node keeps the chosen request id of each write that it trusts.
 
 Violations are collected, not raised, so that the run continues and the history is checked too. A run ends early only
 if an assertion in the core fails, or a node's memory breaks one of the `invariants`.
@@ -17,9 +18,10 @@ from functools import partial
 from retinue.core.entries import Configuration, Entry, HardState, Kind, Row
 from retinue.core.events import Install, Outcome, Result, Save, SaveEntries
 from retinue.core.keyspace.collection import HASH
-from retinue.core.log import decode_configuration
+from retinue.core.log import Log, decode_configuration
 from retinue.core.membership import lacks
 from retinue.core.quorum import replicas_needed
+from retinue.core.request_ids import is_automatic
 from retinue.core.standing import ExclusionReason
 from retinue.lab.histories.checks import Violation
 from retinue.lab.histories.history import PRESENT
@@ -153,6 +155,8 @@ class Oracle:
         enough = [entry for held, entry in self._accepts[version].values() if held.bit_count() >= self.replicas]
         if self.ambiguous and len(enough) > 1:
             enough = [entry for entry in enough if fits(entry)] or enough
+            # Two attempts of one request may get the same version in two epochs, and differ only in their stamps.
+            enough = [entry for entry in enough if not any(_is_stamped_anew(entry, other) for other in enough)]
         if not enough:
             self.report("enough copies", f"{who} version {version}, never on {self.replicas} nodes in one epoch")
             return None
@@ -225,6 +229,14 @@ class Oracle:
             for key, row in entry.rows().items():
                 state[key] = 0 if row.deleted else version
 
+    def check_kept(self, name: str, log: Log) -> None:
+        """At the end, check that a node keeps each chosen request id that it trusts, with the version of its write."""
+        for version, entry in self.decided.items():
+            for request_id in filter(str.isascii, entry.request_ids() if version <= log.trusted else ()):
+                kept = log.kept.find(request_id)
+                if not is_automatic(request_id) and (kept is None or kept.version != version):
+                    self.report("chosen ids are kept", f"{name} has {kept} for {request_id} of version {version}")
+
     def check_rosters(self, configuration: Configuration, founders: Sequence[str]) -> None:
         """At the end of a run, check that `W` members accepted each committed version in one epoch.
 
@@ -244,6 +256,12 @@ class Oracle:
 def _shows(entry: Entry, key: str, row: Row) -> bool:
     new = entry.rows().get(key)
     return new is not None and (row.deleted or new.value == row.value)
+
+
+def _is_stamped_anew(entry: Entry, other: Entry) -> bool:
+    """Whether `other` is of a later epoch, and lists the same request ids with another time."""
+    is_later = other.epoch > entry.epoch and other.request_id != entry.request_id
+    return is_later and other.request_ids() == entry.request_ids()
 
 
 def _same_content(one: Entry, other: Entry) -> bool:

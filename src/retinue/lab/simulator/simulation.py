@@ -270,6 +270,9 @@ class Simulation:
         proxied = (KEY_PREFIX, INTERNAL_PREFIX) if self.plan.proxies else ()
         rows = {key: row.value.decode() for key, row in leader.scan() if not key.startswith(proxied)}
         self.oracle.replay()
+        for node in self._members():
+            assert node.replica is not None
+            self.oracle.check_kept(node.name, node.replica.log)
         if self.plan.collection_clients:
             self.collections.check(leader, self._members())
         self.circuits.check(leader)
