@@ -28,7 +28,13 @@ from retinue.errors import (
     EXIT_DONE,
     NOT_WRITTEN,
     BadRequest,
+    DiskLowError,
     KeyNotFound,
+    NoLeader,
+    NoQuorum,
+    NotLeader,
+    NotServing,
+    Overloaded,
     QuorumTimeout,
     RetinueError,
     TooLarge,
@@ -140,17 +146,22 @@ def _responds(url: str, ca: str | None) -> bool:
     return False
 
 
+_UNAVAILABLE = (Unreachable, NotLeader, NoLeader, NotServing, NoQuorum, Overloaded, DiskLowError)
+
+
 @contextmanager
 def _repeatable(given_id: str) -> Iterator[None]:
     """Around a write: add to an unknown outcome how to repeat the write.
 
-    An automatic `--id` comes from such an outcome, so a refusal of any request of its subcommand leaves that unknown.
+    A subcommand cannot know whether its `--id` was used before. So the outcome stays unknown if no leader with a quorum
+    has looked for that id. An automatic id comes from an unknown outcome, which only a final refusal ends.
     """
     try:
         try:
             yield
         except RetinueError as error:
-            if is_automatic(given_id) and error.outcome == NOT_WRITTEN and not is_final(error):
+            is_in_doubt = is_automatic(given_id) or (given_id != "" and isinstance(error, _UNAVAILABLE))
+            if is_in_doubt and error.outcome == NOT_WRITTEN and not is_final(error):
                 raise still_unknown(error, request_id=given_id) from error
             raise
     except QuorumTimeout as unknown:

@@ -34,7 +34,8 @@ def still_unknown(error: RetinueError, **fields: object) -> RetinueError:
     if error.outcome == UNKNOWN or is_final(error):
         return error
     unknown = QuorumTimeout(
-        f"An earlier attempt of this write may still take effect. The last attempt has failed: {error.detail}", **fields
+        f"An earlier attempt with this request id may still take effect. Of the last attempt alone: {error.detail}",
+        **fields,
     )
     unknown.__cause__ = error
     return unknown
