@@ -8,13 +8,14 @@
 import os
 import threading
 import time
+from concurrent.futures import Future
 from contextlib import suppress
 
 from retinue import Client
+from retinue.errors import RetinueError
 
 NODES = os.environ.get("RETINUE_URL", "127.0.0.1:8000,127.0.0.1:8001,127.0.0.1:8002")
 PREFIX = "flags/"
-START_S = 15
 
 
 class Flags:
@@ -22,18 +23,26 @@ class Flags:
 
     def __init__(self, client: Client) -> None:
         self._values: dict[str, object] = {}
-        self._is_listed = threading.Event()
+        self._listed: Future[None] = Future()
         threading.Thread(target=self._follow, args=(client,), daemon=True).start()
-        if not self._is_listed.wait(START_S):
-            raise TimeoutError("The flags could not be read: check that the cluster is running.")
+        self._listed.result()  # The program has its flags, or the watch's error, before it goes on.
 
     def is_on(self, name: str) -> bool:
         """Whether the flag is `true`. An unknown flag is off."""
         return self._values.get(PREFIX + name) is True
 
     def _follow(self, client: Client) -> None:
-        for change in client.watch(PREFIX, on_listed=lambda _version: self._is_listed.set()):
-            self._values[change.key] = change.value  # `None` if it was deleted or has expired
+        try:
+            for change in client.watch(PREFIX, on_listed=self._note_listing):
+                self._values[change.key] = change.value  # `None` if it was deleted or has expired
+        except RetinueError as error:
+            if self._listed.done():
+                raise
+            self._listed.set_exception(error)
+
+    def _note_listing(self, _version: int) -> None:
+        if not self._listed.done():
+            self._listed.set_result(None)
 
 
 def main() -> None:

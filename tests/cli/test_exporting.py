@@ -1,7 +1,10 @@
 """An export shows one version, whatever is written between its pages."""
 
 import json
+import random
+import threading
 import tracemalloc
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
@@ -11,6 +14,7 @@ from retinue.cli.exporting import exported
 from retinue.client.records import RecordsClient
 from retinue.errors import Compacted
 from retinue.node.ttl import now_ms
+from retinue.server.http.record_format import ELEMENT_LIMIT
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.main
@@ -20,9 +24,9 @@ KEYS = ["b", "d", "f", "h", "😀"]
 
 @pytest.fixture
 def leader(start_leader, monkeypatch):
-    """A leader whose pages have about two records, from two scans."""
-    monkeypatch.setattr("retinue.server.http.record_pages.PAGE_BYTES", 150)
-    monkeypatch.setattr("retinue.server.http.records.PAGE_LIMIT", 1)
+    """A leader whose responses have two records, in two pages."""
+    monkeypatch.setattr("retinue.server.http.record_pages.RESPONSE_BYTES", 150)
+    monkeypatch.setattr("retinue.server.http.record_pages.PAGE_LIMIT", 1)
     return start_leader(log_retention=20)
 
 
@@ -34,12 +38,20 @@ def client(leader):
 
 
 def export_with_pauses(client, *actions):
-    """Export, and perform the next action after each page. Returns the keys with their values, and the version."""
-    waiting = list(actions)
-    with exported(RecordsClient(client), "", lambda *_: waiting and waiting.pop(0)()) as export:
+    """Export, and perform the next action before each further request. Returns the keys with values, and the export."""
+    waiting, records_client = list(actions), RecordsClient(client)
+    send = records_client._send
+
+    def send_after_action(method, path, *rest):
+        if "since=" in path and waiting:
+            waiting.pop(0)()
+        return send(method, path, *rest)
+
+    records_client._send = send_after_action
+    with exported(records_client, "", None) as export:
         records = [json.loads(line) for chunk in export.chunks() for line in chunk.split(b"\n")]
     assert not waiting
-    return [(record["key"], record["value"]) for record in records], export.version
+    return [(record["key"], record["value"]) for record in records], export
 
 
 def outlast_history(client):
@@ -49,14 +61,14 @@ def outlast_history(client):
 
 def test_later_pages_correct_the_earlier_ones(client, leader):
     with redis.Redis(port=leader.resp.port) as other:
-        records, version = export_with_pauses(
+        records, export = export_with_pauses(
             client,
             lambda: client.batch({"a": 1, "b": 1, "c": 1, "i": 1, "j": 1, "k": 1, "l": 1, "m": 1, "😀": 1}, ["d"]),
             lambda: (client.batch({"b": None, "d": 2}, ["a", "f"]), other.rpush("e", "x")),
         )
     later = [(key, 1) for key in "ijklm😀"]
     assert records == [("b", None), ("c", 1), ("d", 2), ("e", ["x"]), ("h", 0), *later]
-    assert version == leader.last_version
+    assert export.version == leader.last_version
 
 
 def test_values_that_expire_together_leave_an_export_together(client, leader):
@@ -71,6 +83,61 @@ def test_an_export_that_outlives_the_history_begins_again_or_fails(client):
     assert records == [("b", 24), *[(key, 0) for key in KEYS[1:]]]
     with pytest.raises(Compacted, match="could not be listed at one version"):
         export_with_pauses(client, *[lambda: outlast_history(client)] * 3)
+
+
+def test_a_key_is_left_out_only_if_it_is_too_large_in_the_end(client, leader):
+    with redis.Redis(port=leader.resp.port) as other:
+        other.rpush("a", *range(ELEMENT_LIMIT + 1))
+        records, export = export_with_pauses(
+            client,
+            lambda: other.pipeline().ltrim("a", 0, 0).delete("b").rpush("b", *range(ELEMENT_LIMIT + 1)).execute(),
+        )
+    assert (records[:2], list(export.left_out)) == ([("a", ["0"]), ("d", 0)], ["b"])
+
+
+def test_changed_collections_of_any_total_size_fit_into_an_export(client, leader, monkeypatch):
+    monkeypatch.setattr("retinue.node.listings.CHANGED_BYTES", 500)
+    with redis.Redis(port=leader.resp.port) as other:
+        other.hset("a", "count", 0)
+        records, _ = export_with_pauses(client, lambda: other.hincrby("a", "count"))
+    assert records[0] == ("a", {"count": "1"})
+    assert leader("GET", f"/records?after=a&since={leader.last_version - 1}").status == 410
+
+
+def test_a_client_may_continue_after_any_line_of_a_response(client, leader):
+    since = leader.last_version
+    client.put("b", 1)
+    body = leader("GET", f"/records?after=b&since={since}", headers={"Accept": "application/jsonl"}).body
+    pages = [json.loads(line) for line in body.splitlines()]
+    assert [(page["next"], page["version"], list(page["changed"])) for page in pages] == [
+        ("d", since, []),
+        ("d", since, ["b"]),
+        ("f", since + 1, []),
+    ]
+
+
+@pytest.mark.full
+def test_an_export_keeps_the_total_of_transfers_through_a_killed_leader(retinue_cluster):
+    client, accounts, done = retinue_cluster.client(), [f"{number:05}" for number in range(3000)], threading.Event()
+    for start in range(0, len(accounts), 100):
+        client.batch({key: [100, "x" * 8000] for key in accounts[start : start + 100]})
+
+    def transfer():
+        while not done.is_set():
+            payer, payee = client.get_many(random.sample(accounts, 2))
+            client.batch({payer.key: [payer.value[0] - 1], payee.key: [payee.value[0] + 1]})
+
+    kills = [retinue_cluster.leader.kill]
+    with ThreadPoolExecutor() as pool:
+        transfers = pool.submit(transfer)
+        try:
+            with exported(RecordsClient(client), "", lambda *_: kills and kills.pop()()) as export:
+                records = [json.loads(line) for chunk in export.chunks() for line in chunk.split(b"\n")]
+        finally:
+            done.set()
+        transfers.result()
+    assert [record["key"] for record in records] == accounts
+    assert sum(record["value"][0] for record in records) == 300_000
 
 
 def test_the_subcommands_report_their_version(client, leader, capsys):

@@ -174,10 +174,11 @@ def test_a_subcommand_prints_the_option_that_repeats_it(cluster, capsys, words):
     assert json.loads(capsys.readouterr().out)["replayed"]
 
 
-def test_a_subcommand_with_an_automatic_id_stays_in_doubt_if_its_read_fails(monkeypatch):
+def test_a_subcommand_with_an_id_stays_in_doubt_if_it_finds_no_leader(monkeypatch):
     monkeypatch.setattr("retinue.cli.keys.COUNT_TIMEOUT_S", 0.1)
     words = ["delete", "--prefix", "k", "--yes", "--url", f"http://127.0.0.1:{free_ports(1)[0]}"]
-    assert [cli.main([*words, "--id", each]) for each in ("~auto~1", "chosen")] == [
+    assert [cli.main([*words, "--id", each]) for each in ("~auto~1", "chosen", "")] == [
+        errors.EXIT_UNKNOWN,
         errors.EXIT_UNKNOWN,
         errors.EXIT_NOT_WRITTEN,
     ]

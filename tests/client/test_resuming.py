@@ -8,6 +8,7 @@ from itertools import islice
 import pytest
 
 from retinue import AsyncClient, Client
+from retinue.client.blocking import watch_from_now
 from retinue.client.watching import KeyChange
 from retinue.errors import Compacted
 from tests.manual import code_blocks, marked_part
@@ -181,6 +182,10 @@ def test_a_watch_that_resumes_at_a_snapshot_skips_no_deletion(nodes) -> None:
     for watch in (blocking, asynchronous):
         with pytest.raises(Compacted):
             watch(nodes.url(2), since=version)
+    with Client(nodes.url(2)) as lister, Client(nodes.url(2)) as newcomer:
+        watches = lister.watch("a/", since=lister.scan().version), watch_from_now(newcomer, "a/")
+        lister.put("a/c", 1)
+        assert [keys(islice(watch, count)) for watch, count in zip(watches, (3, 1), strict=True)] == ["bAc", "c"]
 
 
 def test_a_watch_begins_at_a_flush_that_is_too_large_to_report(client: Client, leader: Served) -> None:

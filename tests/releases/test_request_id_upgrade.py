@@ -31,6 +31,13 @@ def test_only_the_chosen_ids_of_an_old_client_are_kept(start_leader):
     assert (printed, bool(kept.find("order-7")), bool(kept.find("a" * 24))) == ("0\n", True, True)
 
 
+def test_the_id_of_a_waiting_write_of_an_old_client_stays_automatic(start_leader):
+    ids = start_leader().node.executor.admission.chosen_ids
+    for number in range(25_000):
+        ids.exempt(str(number))
+        assert not ids.is_chosen(str(max(number - 1000, 0)))
+
+
 @pytest.mark.timeout(180)
 def test_old_nodes_serve_a_new_client_and_take_entries_and_snapshots_with_kept_ids(tmp_path):
     with previous_cluster(tmp_path / "cluster", log_retention="20", history_s="1", failover_ms="0") as cluster:

@@ -4,7 +4,7 @@ import http.client
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 import redis
@@ -105,6 +105,15 @@ def test_a_stream_outlasts_a_flush_and_its_snapshot_ends_with_it(start_leader):
     with stream_of(leader) as response, redis.Redis(port=leader.resp.port) as client:
         client.flushall()
         assert response.read().count(b"\n") == 12_001
+
+
+@pytest.mark.full
+def test_slow_streams_leave_room_for_a_backup(start_leader):
+    leader = start_leader(write_timeout_ms=1000)
+    fill(leader, 12_000, "x" * 2000)
+    with ExitStack() as streams:
+        assert [streams.enter_context(stream_of(leader)).status for _ in range(4)] == [200, 200, 200, 429]
+        assert leader("GET", "/backup").status == 200
 
 
 @pytest.mark.full

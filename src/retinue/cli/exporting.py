@@ -4,6 +4,7 @@ import heapq
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from itertools import zip_longest
 
 import msgspec
 
@@ -37,20 +38,18 @@ class Export:
     def __init__(self, database: sqlite3.Connection) -> None:
         self._database = database
         database.executescript(_SCHEMA)
-        self.left_out: dict[str, None] = {}
-        """The sentences on the keys that no record can hold, in order."""
+        self.left_out: dict[str, str] = {}
+        """The sentences on the keys that no record can hold: by key, or by themselves if the key is no text."""
         self.version: int | None = 0
         """The version that the records show; `None` if a node of release 0.34 has served a page, which names none."""
         self._time_ms = 0
 
     def read(self, client: RecordsClient, prefix: str, progress: OnProgress | None) -> None:
         """Read all pages. Raises `Compacted` if the leader cannot give the changes between two of them."""
-        after: str | None = ""
-        since, count = None, 0
-        while after is not None:
-            page = client.page(prefix, after, since)
+        after, count = "", 0
+        for page in client.pages(prefix):
             self._add(after, page)
-            after, since, count = page.next, page.version, count + len(page.records)
+            after, count = page.next or "", count + len(page.records)
             if progress is not None:
                 progress(count, None)
 
@@ -58,7 +57,9 @@ class Export:
         self._database.execute("INSERT INTO pages VALUES (?, ?, ?)", (after, page.next, b"\n".join(page.records)))
         changes = ((key, bytes(record)) for key, record in page.changed.items())
         self._database.executemany("REPLACE INTO changes VALUES (?, ?)", changes)
-        self.left_out |= dict.fromkeys(page.left_out)
+        for key in self.left_out.keys() & page.changed.keys():
+            del self.left_out[key]
+        self.left_out |= {key or sentence: sentence for key, sentence in zip_longest(page.too_large, page.left_out)}
         self.version, self._time_ms = None if self.version is None else page.version, page.time_ms
 
     def chunks(self) -> Iterator[bytes]:

@@ -17,7 +17,7 @@ from retinue.cli.options import Subparsers, add_subcommand, add_url_option, give
 from retinue.cli.progress import spinner
 from retinue.cli.status import member_labels, show_status
 from retinue.client import arguments
-from retinue.client.blocking import Client, call
+from retinue.client.blocking import Client, call, watch_from_now
 from retinue.client.doubts import is_final, still_unknown
 from retinue.client.exchange import query_of
 from retinue.client.results import KeyValue, WriteReceipt
@@ -296,12 +296,12 @@ def _watch(parsed: argparse.Namespace) -> int:
         show("listed", {"version": version}, "\t")
 
     with _client(parsed, retry=True) as client:
-        since, present = parsed.since, None
-        if since is None and not (parsed.all or parsed.listed):
-            since = present = client.scan(limit=1, read="session").version
-        for change in client.watch(parsed.prefix, since=since, on_listed=show_listed if parsed.listed else None):
-            if change.version != present:  # A watch may repeat the version that it begins at.
-                show("delete" if change.deleted else "put", change.answer, _format_item(change))
+        if parsed.since is None and not (parsed.all or parsed.listed):
+            changes = watch_from_now(client, parsed.prefix)
+        else:
+            changes = client.watch(parsed.prefix, since=parsed.since, on_listed=show_listed if parsed.listed else None)
+        for change in changes:
+            show("delete" if change.deleted else "put", change.answer, _format_item(change))
     return EXIT_DONE
 
 

@@ -52,7 +52,7 @@ def _export(parsed: argparse.Namespace) -> int:
     except BaseException:
         _mark_incomplete(sink, FAILED_EXPORT)
         raise
-    for sentence in export.left_out:
+    for sentence in export.left_out.values():
         output.warn(sentence)
     if export.version is not None:
         output.note(f"The export shows version {export.version}.")

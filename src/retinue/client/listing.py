@@ -18,7 +18,7 @@ def outlived(last: Compacted) -> Compacted:
     """The error of a listing that has used up its `ATTEMPTS`."""
     return Compacted(
         f"The keys could not be listed at one version: {ATTEMPTS} times, too much was written between two pages. List "
-        f"a narrower prefix, or pause the writers. The last cause was: {last.detail}",
+        "a narrower prefix, pause the writers, or take a backup.",
         **last.fields,
     )
 

@@ -1,15 +1,17 @@
 """The requests of `retinue export` and `retinue load`. Records stay encoded, so that numbers keep their digits."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 
 import msgspec
 
 from retinue.client.blocking import Client
+from retinue.client.blocking_pool import EventStream
 from retinue.client.doubts import automatic_id
-from retinue.client.exchange import JSON, query_of
+from retinue.client.exchange import JSON, JSON_LINES, Request, Response, query_of
 from retinue.client.retries import DEFAULT_TIMEOUT_S
 from retinue.client.session import cluster_header
-from retinue.errors import RetinueError
+from retinue.errors import RetinueError, Unreachable
 
 TIMEOUT_S = 30.0
 """How long a request is retried. A failure costs all the work so far, so this is longer than usual."""
@@ -17,16 +19,20 @@ TIMEOUT_S = 30.0
 SLOWEST_BYTES_PER_S = 64 << 10
 """The slowest expected upload rate. The time of a body at this rate is added to the timeout of an attempt."""
 
+BROKEN_RESPONSES = 3
+"""An export fails after so many responses in a row without a whole page."""
+
 EMPTY_BODY_BYTES = len(b'{"records":[]}')
 """The size of a request body without its records and their commas."""
 
 
 class RecordsResponse(msgspec.Struct):
-    """The response of `GET /records`."""
+    """A page of `GET /records`. A node of release 0.34 sends only the first three fields."""
 
     records: list[msgspec.Raw]
     left_out: list[str]
     next: str | None
+    too_large: list[str] = []
     version: int | None = None
     time_ms: int = 0
     changed: dict[str, msgspec.Raw] = {}
@@ -48,10 +54,17 @@ class RecordsClient:
         self._client = client
         self._cluster = ""
 
-    def page(self, prefix: str, after: str, since: int | None) -> RecordsResponse:
-        """Read a page of the records with `prefix` above `after`, and the changes after `since` to earlier ones."""
-        query = query_of({"prefix": prefix, "after": after, "since": since})
-        return self._send("GET", "/records" + query, None, {}, RecordsResponse)
+    def pages(self, prefix: str) -> Iterator[RecordsResponse]:
+        """Yield all pages of the records with `prefix`. After a broken response, the next begins at its last page."""
+        page, failures = RecordsResponse([], [], ""), 0
+        while page.next is not None:
+            path, earlier = "/records" + query_of({"prefix": prefix, "after": page.next, "since": page.version}), page
+            with closing(EventStream(self._client._connections)) as stream:
+                response = self._send("GET", path, None, {"Accept": JSON_LINES}, stream.send)
+                for line in _lines(iter(stream.read, b"")) if response.is_stream else [response.body]:
+                    yield (page := _decoded(line, RecordsResponse))
+            if (failures := failures + 1 if page is earlier else 0) == BROKEN_RESPONSES:
+                raise Unreachable(f"{failures} responses in a row broke off before their first page: retry.")
 
     def load(self, records: Sequence[bytes]) -> Loaded:
         """Write records atomically, and only once even if the request is retried.
@@ -59,18 +72,40 @@ class RecordsClient:
         Without records this writes nothing, and only returns the leader's size limits for values and batches.
         """
         headers = {"Content-Type": JSON, "Idempotency-Key": automatic_id()}
-        return self._send("POST", "/records", b'{"records":[%b]}' % b",".join(records), headers, Loaded)
+        return _decoded(self._send("POST", "/records", b'{"records":[%b]}' % b",".join(records), headers).body, Loaded)
 
-    def _send[T](self, method: str, path: str, body: bytes | None, headers: Mapping[str, str], schema: type[T]) -> T:
+    def _send(
+        self,
+        method: str,
+        path: str,
+        body: bytes | None,
+        headers: Mapping[str, str],
+        send: Callable[[Request], Response] | None = None,
+    ) -> Response:
         router, headers = self._client._router, {**headers, **cluster_header(self._cluster)}
         if len(router.named) > 1:  # A single address may be a load balancer, so it may forward.
             headers["Retinue-Forward"] = "no"
         # On a slow link, an early second attempt would only compete with the first.
         wait_s = DEFAULT_TIMEOUT_S + len(body or b"") / SLOWEST_BYTES_PER_S
         flow = router.send_with_retries(method, path, body, headers, at_leader=True, wait_s=wait_s, is_slow=True)
-        try:
-            response = self._client._run(flow)
-            self._cluster = response.cluster
-            return msgspec.json.decode(response.body, type=schema)
-        except msgspec.DecodeError:
-            raise RetinueError("The response was truncated, or the server is not a retinue node.") from None
+        response = self._client._run(flow, send)
+        self._cluster = response.cluster
+        return response
+
+
+def _lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """The whole lines of a stream. A last line without its end has broken off, and is dropped."""
+    begun: list[bytes] = []
+    for chunk in chunks:
+        *ends, rest = chunk.split(b"\n")
+        for end in ends:
+            yield b"".join([*begun, end])
+            begun = []
+        begun.append(rest)
+
+
+def _decoded[T](document: bytes, schema: type[T]) -> T:
+    try:
+        return msgspec.json.decode(document, type=schema)
+    except msgspec.DecodeError:
+        raise RetinueError("The response was truncated, or the server is not a retinue node.") from None

@@ -425,7 +425,8 @@ class Retries(NodeChoice):
                 )
             elif leader not in tried or self._is_avoided(leader):
                 return leader
-        untried = [node for node in self.named if node not in tried]
+        known = (*self.named, self._leader) if isinstance(error, Compacted) else self.named
+        untried = [node for node in known if node not in tried]
         last_resort = untried[0] if untried and self._retry and not this_round.has_response else None
         return next((node for node in untried if not self._is_avoided(node)), last_resort)
 

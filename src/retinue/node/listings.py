@@ -8,6 +8,7 @@ A method with `db` takes and returns text keys of that database. All others work
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
 from itertools import islice
@@ -20,7 +21,7 @@ from retinue.core.keyspace.table import ALL_NAMES, Ranges, TableReplaced, TableS
 from retinue.errors import Compacted
 from retinue.node.changes import StoredChanges
 from retinue.node.driver.driver import Driver
-from retinue.node.reads import ReadWaits
+from retinue.node.reads import MAX_SNAPSHOTS, ReadWaits
 from retinue.node.tasks import Pause, TaskQueue
 from retinue.node.ttl import alive, alive_now, expired_until_ms, now_ms
 from retinue.node.view import ClusterView
@@ -178,10 +179,10 @@ class Listings:
     async def stream(self, prefix: str, after: str | None, db: int) -> tuple[Pages, int]:
         """The trusted keys with `prefix` above `after`, as they are at the end of this call, and their version.
 
-        Call `wait_for_state` first. Raises `Overloaded` if `MAX_SNAPSHOTS` stay open.
+        Call `wait_for_state` first. Raises `Overloaded` if too many snapshots stay open.
         """
         await self.sort_keys()
-        await self._reads.wait_for_snapshot(self.sort_keys)
+        await self._reads.wait_for_snapshot(self.sort_keys, MAX_SNAPSHOTS - 1)  # One is left for a backup.
         listing = self._trusted(prefix, after, db)
         await self._driver.synced()
         return listing
@@ -190,7 +191,7 @@ class Listings:
         """The number of trusted keys with `prefix`, and the version that has them. Call `wait_for_state` first."""
         while True:
             await self.sort_keys()
-            page = self.page_in(self._names.databases[db].text_ranges(prefix), None, COUNTED_KEYS, CHANGED_BYTES)
+            page = self.page_in(self._names.databases[db].text_ranges(prefix), None, COUNTED_KEYS, math.inf)
             if page.next is None:
                 return len(page.items), page.version
             try:

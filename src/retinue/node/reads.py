@@ -118,17 +118,17 @@ class ReadWaits:
             raise read_error(result.reason, self._cluster.leader_url())
         return result
 
-    async def wait_for_snapshot(self, after_pause: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Wait until another snapshot of the table is allowed. Raises `Overloaded` if `MAX_SNAPSHOTS` stay open."""
+    async def wait_for_snapshot(
+        self, after_pause: Callable[[], Awaitable[None]] | None = None, most: int = MAX_SNAPSHOTS
+    ) -> None:
+        """Wait until another snapshot of the table is allowed. Raises `Overloaded` if `most` of them stay open."""
         # Only a backup can save what a second cluster has acknowledged.
         if self._driver.exclusion.verdict is not ExclusionReason.SECOND_CLUSTER:
             self._cluster.refuse_if_shut_out()
         deadline_ms = self._driver.now_ms + self._driver.settings.write_timeout_ms
-        while len(self._driver.replica.log.rows.live_snapshots()) >= MAX_SNAPSHOTS:
+        while len(self._driver.replica.log.rows.live_snapshots()) >= most:
             if self._driver.now_ms >= deadline_ms:
-                raise Overloaded(
-                    f"{MAX_SNAPSHOTS} clients or replicas are reading all keys: retry, or list /kv page by page."
-                )
+                raise Overloaded(f"{most} clients or replicas are reading all keys: retry, or list /kv page by page.")
             await asyncio.sleep(POLL_S)
             if after_pause is not None:
                 await after_pause()

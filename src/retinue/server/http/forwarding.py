@@ -20,7 +20,8 @@ from retinue.client.trust import Trust
 from retinue.errors import NoLeader, NotServing, Overloaded, QuorumTimeout, Unreachable
 from retinue.node.forwarding import Upstream, upstream
 from retinue.plumbing import clock
-from retinue.server.http.records import RecordsBody, RecordsQuery, body_limit_bytes
+from retinue.server.http.record_pages import RecordsQuery
+from retinue.server.http.records import RecordsBody, body_limit_bytes
 from retinue.server.http.responses import LINES
 from retinue.server.http.schemas import BatchBody, CountQuery, ListQuery, ReadQuery, StateQuery
 from retinue.server.http.values import ENVELOPE_BYTES, ESCAPE_FACTOR

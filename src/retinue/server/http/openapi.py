@@ -228,6 +228,8 @@ def _responses(route: HttpRoute, schemas: dict[object, Document]) -> Document:
         statuses.add(304)
     if route.response is PageAnswer:
         content[LINES] = {"schema": {"type": "string"}}
+    if route.name == "GET /records":
+        content[JSON_LINES] = {"schema": {"type": "string"}}
     if route.response is ReceiptAnswer:
         # A batch has several keys, which its receipt does not echo.
         success["links"] = {name: link for name, link in _LINKS.items() if name == "outcome" or route.one_key}

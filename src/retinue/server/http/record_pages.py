@@ -1,93 +1,172 @@
-"""A page of `GET /records`, which is joined from several scans so that other requests run in between."""
+"""The route of `retinue export`: pages of records, which are continued like those of any listing.
+
+A changed collection is sent whole, so the changes to the earlier pages may be far larger than the writes were. In JSON
+Lines a response therefore has several pages, and sends the changes only once, before its last page. The pages before
+that keep the old version, so a client can continue after any line.
+
+Class names and docstrings are published in `/openapi.json`.
+"""
 
 import asyncio
-from operator import attrgetter
-from typing import Annotated
+from collections.abc import AsyncGenerator, Iterator, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Annotated
 
-from msgspec import Meta, Struct
-from msgspec.structs import replace
+from msgspec import UNSET, Meta, Struct
 
+from retinue.client.exchange import JSON_LINES
 from retinue.core.entries import ROW_BYTES, Row
-from retinue.node.listings import PAGE_BYTES, ScanPage, check_changes
+from retinue.errors import RetinueError
+from retinue.node.listings import CHANGED_KEYS, PAGE_BYTES, ScanPage, check_changes
+from retinue.node.status.previews import key_text
+from retinue.plumbing.settings import KEY_LIMIT_BYTES
 from retinue.server.http.collections import type_of
 from retinue.server.http.record_format import TOO_LARGE, Record, is_too_large, record_of
-from retinue.server.http.schemas import IS_CHANGES, Count, PageTime
+from retinue.server.http.responses import JsonResponse, encode_json, streamed
+from retinue.server.http.schemas import IS_CHANGES, PAGE_LIMIT, Count, DatabaseQuery, Maybe, PageTime, PreviousVersion
 
-SLICE_BYTES = 128 << 10
-"""Other requests run after each so many bytes of changed rows have become records."""
+if TYPE_CHECKING:
+    from starlette.responses import Response
+
+    from retinue.node.node import Node
+    from retinue.server.http.requests import NodeRequest
+
+RESPONSE_BYTES = 8 << 20
+"""The size of the further keys in a response of several pages. It grows to that of the changes, if those are larger."""
+
+NAMED_KEYS = 10
+"""The most keys that the last page names among those which it leaves out because they are not text keys."""
 
 
-class RecordPage(Struct):
+class RecordsQuery(DatabaseQuery):
+    """Options of a page of records. It starts after the key `after`, which is `next` of the previous page."""
+
+    prefix: Maybe[str] = UNSET
+    after: Maybe[str] = UNSET
+    since: Maybe[PreviousVersion] = UNSET
+
+
+class RecordPage(Struct, kw_only=True):
     """Records as of `version`, in order. For the following page, pass `next` as `after`, and `version` as `since`."""
 
-    records: list[Record]
-    left_out: Annotated[list[str], Meta(description="A sentence on each key that no record can hold.")]
+    records: list[Record] = []
+    left_out: Annotated[list[str], Meta(description="A sentence on each key that no record can hold.")] = []
+    too_large: Annotated[list[str], Meta(description="The keys of the first sentences in `left_out`.")] = []
     next: str | None
     version: Count
     time_ms: PageTime
-    changed: Annotated[dict[str, Record | None], IS_CHANGES]
+    changed: Annotated[dict[str, Record | None], IS_CHANGES] = {}
 
 
-class RecordPageBuilder:
-    """Joins several scans into one page of records, which has the version of the last scan.
+async def list_records(request: NodeRequest) -> Response:
+    """List committed keys in order, each with its whole value, in the form that `POST /records` takes."""
+    query = request.query(RecordsQuery)
+    pages = _RecordPages(request.node, query.get("prefix", ""), request.db)
+    after, since = query.get("after", ""), query.get("since")
+    first = await pages.scan(after, since)
+    if request.prefers(JSON_LINES):
+        return await streamed(request, pages.lines(first, after, first.version if since is None else since), JSON_LINES)
+    check_changes(0, sum([_size_bytes(*change) for change in first.changed.items()]), first.version)
+    page, _ = pages.page_of(first)
+    for changes in _in_parts(first.changed):
+        await asyncio.sleep(0)
+        _add_changes(page, changes)
+    return JsonResponse(page)
 
-    The page has at least as many bytes of further keys as of changes, so busy collections cannot multiply the work.
-    """
 
-    def __init__(self) -> None:
-        self._records: list[Record] = []
-        self._left_out: dict[str, str] = {}
-        self._changed: dict[str, Row | None] = {}
-        self._size_bytes = self._changed_bytes = 0
+class _RecordPages:
+    """The pages of the records with a prefix, for one request."""
 
-    @property
-    def is_full(self) -> bool:
-        """Whether the page takes no further key."""
-        return self._size_bytes >= max(PAGE_BYTES, self._changed_bytes)
+    def __init__(self, node: Node, prefix: str, db: int) -> None:
+        self._node, self._prefix, self._db = node, prefix, db
 
-    def add(self, scanned: ScanPage) -> ScanPage:
-        """Add the changes of a scan, and its keys until the page is full. Returns it with the key to continue after."""
-        for key, changed in scanned.changed.items():
-            earlier_bytes = _size_bytes(key, self._changed[key]) if key in self._changed else 0
-            self._changed[key] = changed
-            self._changed_bytes += _size_bytes(key, changed) - earlier_bytes
-        check_changes(len(self._changed), self._changed_bytes, scanned.version)
-        room_bytes = max(PAGE_BYTES, self._changed_bytes)
+    async def scan(self, after: str, since: int | None) -> ScanPage:
+        """Read the keys above `after`, and the changes after version `since` to the earlier ones."""
+        return await self._node.listings.scan(self._prefix, after or None, PAGE_LIMIT, "committed", self._db, since)
+
+    def page_of(self, scanned: ScanPage) -> tuple[RecordPage, int]:
+        """The page with the first `PAGE_BYTES` of a scan that has just ended, without its changes, and their size."""
+        page, size_bytes = RecordPage(next=scanned.next, version=scanned.version, time_ms=scanned.time_ms), 0
         for key, row in scanned.items:
             if (record := record_of(key, row)) is None:
-                self._leave_out(key, row)
+                _leave_out(page, key, row)
             else:
-                self._records.append(record)
-            self._size_bytes += ROW_BYTES + len(key) + row.size_bytes
-            if self._size_bytes >= room_bytes:
-                return replace(scanned, next=key)
-        return scanned
+                page.records.append(record)
+            size_bytes += ROW_BYTES + len(key) + row.size_bytes
+            if size_bytes >= PAGE_BYTES:
+                page.next = key
+                break
+        if page.next is None:
+            page.left_out += self._keys_without_text()
+        return page, size_bytes
 
-    def _leave_out(self, key: str, row: Row) -> None:
-        self._left_out[key] = f"Key {key!r} is a {type_of(row)} that {TOO_LARGE}."
-
-    async def page(self, after: str, last: ScanPage) -> RecordPage:
-        """The page that begins above the key `after`, and ends with the scan `last`."""
-        changed = await self._changed_records()
-        records = [record for record in self._records if record.key not in changed]
-        if own := [record for key, record in changed.items() if key > after and record is not None]:
-            records = sorted(records + own, key=attrgetter("key"))
-        records = [record for record in records if record.expires_ms is None or record.expires_ms > last.time_ms]
-        earlier = {key: record for key, record in changed.items() if key <= after}
-        return RecordPage(records, list(self._left_out.values()), last.next, last.version, last.time_ms, earlier)
-
-    async def _changed_records(self) -> dict[str, Record | None]:
-        records: dict[str, Record | None] = {}
-        size_bytes = 0
-        for key, row in self._changed.items():
-            self._left_out.pop(key, None)
-            records[key] = None if row is None else record_of(key, row)
-            if row is not None and records[key] is None:
-                self._leave_out(key, row)
-            if (size_bytes := size_bytes + _size_bytes(key, row)) >= SLICE_BYTES:
-                size_bytes = 0
+    async def lines(self, scanned: ScanPage, after: str, since: int) -> AsyncGenerator[bytes]:
+        """Encode the pages from `scanned` on. An error only ends them early: the client's next request gets it."""
+        changed: dict[str, Row | None] = {}
+        changed_bytes = sent_bytes = 0
+        with suppress(RetinueError):
+            while True:
+                for key, row in scanned.changed.items():
+                    changed_bytes += _size_bytes(key, row) - (_size_bytes(key, changed[key]) if key in changed else 0)
+                    changed[key] = row
+                page, size_bytes = self.page_of(scanned)
+                sent_bytes += size_bytes
+                is_full = sent_bytes >= max(RESPONSE_BYTES, changed_bytes) or len(changed) >= CHANGED_KEYS // 2
+                if page.next is None or is_full:
+                    break
+                after, page.version = page.next, since
+                yield encode_json(page) + b"\n"
+                await asyncio.sleep(0)  # Other requests run between two scans, even if this client reads fast.
+                scanned = await self.scan(after, scanned.version)
+            for changes in _in_parts(changed):
+                part = RecordPage(next=after, version=since, time_ms=page.time_ms)
+                _add_changes(part, changes)
+                yield encode_json(part) + b"\n"
                 await asyncio.sleep(0)
-        return records
+            yield encode_json(page) + b"\n"
+
+    def _keys_without_text(self) -> list[str]:
+        """Sentences for a page's field `left_out`, which name the keys with this prefix that cannot be exported.
+
+        These keys are empty, too long or not UTF-8, so only Redis clients can use them.
+        """
+        node, prefix = self._node, self._prefix
+        database = node.names.databases[self._db]
+        ranges = [each for each in database.ranges(prefix.encode()) if each not in database.text_ranges(prefix)]
+        names, after = list[str](), None
+        while len(names) <= NAMED_KEYS:
+            found = node.listings.page_in(ranges, after, NAMED_KEYS)
+            names += [name for name, _ in found.items]
+            if (after := found.next) is None:
+                break
+        reason = f"not 1 to {KEY_LIMIT_BYTES} bytes of UTF-8"
+        sentences = [f"Key '{key_text(node.names, name)}' is {reason}." for name in names[:NAMED_KEYS]]
+        return [*sentences, f"Further keys are {reason}."] if len(names) > NAMED_KEYS else sentences
+
+
+def _in_parts(changed: Mapping[str, Row | None]) -> Iterator[dict[str, Row | None]]:
+    """Split changes into parts of about `PAGE_BYTES`."""
+    part: dict[str, Row | None] = {}
+    size_bytes = 0
+    for key, row in changed.items():
+        part[key] = row
+        if (size_bytes := size_bytes + _size_bytes(key, row)) >= PAGE_BYTES:
+            yield part
+            part, size_bytes = {}, 0
+    if part:
+        yield part
+
+
+def _add_changes(page: RecordPage, changes: Mapping[str, Row | None]) -> None:
+    for key, row in changes.items():
+        page.changed[key] = None if row is None else record_of(key, row)
+        if row is not None and page.changed[key] is None:
+            _leave_out(page, key, row)
+
+
+def _leave_out(page: RecordPage, key: str, row: Row) -> None:
+    page.left_out.insert(len(page.too_large), f"Key {key!r} is a {type_of(row)} that {TOO_LARGE}.")
+    page.too_large.append(key)
 
 
 def _size_bytes(key: str, row: Row | None) -> int:

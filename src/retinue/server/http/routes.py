@@ -180,7 +180,9 @@ ROUTES: tuple[HttpRoute, ...] = (
     HttpRoute(
         "DELETE", "/kv", Role.WRITE, many.delete_prefix, schemas.ReceiptAnswer, schemas.PrefixQuery, errors=(422, 504)
     ),
-    _read("/records", records.list_records, record_pages.RecordPage, query=records.RecordsQuery, errors=(410,)),
+    _read(
+        "/records", record_pages.list_records, record_pages.RecordPage, query=record_pages.RecordsQuery, errors=(410,)
+    ),
     HttpRoute(
         "POST",
         "/records",
