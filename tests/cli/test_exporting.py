@@ -141,9 +141,10 @@ def test_an_export_keeps_the_total_of_transfers_through_a_killed_leader(retinue_
 
 
 def test_the_subcommands_report_their_version(client, leader, capsys):
-    for subcommand in ("export", "scan"):
-        assert cli.main([subcommand, "--url", leader.http.url]) == 0
-        assert f"version {leader.last_version}." in capsys.readouterr().err
+    assert cli.main(["export", "--url", leader.http.url]) == 0
+    assert capsys.readouterr().err == f"The export shows version {leader.last_version}.\n"
+    assert cli.main(["scan", "--json", "--url", leader.http.url]) == 0
+    assert json.loads(capsys.readouterr().out)["version"] == leader.last_version
 
 
 @pytest.mark.full

@@ -278,7 +278,8 @@ def _scan(parsed: argparse.Namespace) -> int:
     def show() -> None:
         for item in found:
             output.print_line(_format_item(item))
-        output.note(f"The listing shows version {found.version}.")
+        if sys.stderr.isatty():  # A script gets the version with --json.
+            output.note(f"The listing shows version {found.version}.")
 
     items = [item.answer for item in found]
     return output.result(parsed, {"items": items, "next": found.next, "version": found.version}, show)

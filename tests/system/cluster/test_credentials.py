@@ -61,7 +61,7 @@ def test_a_token_holds_on_all_nodes_until_it_is_revoked(start_cluster, retinue, 
     wait_until(lambda: statuses(page["token"]) == {200}, "the new disk has the token")
 
     redis = socket.create_connection(("127.0.0.1", cluster.ports[1] - RESP_PORT_OFFSET), timeout=20)
-    with redis, redis.makefile("rb") as replies, Client(cluster.url("follower1"), token=shop) as client:
+    with redis, redis.makefile("rb") as replies, Client(cluster.url("follower1"), token=shop, read="session") as client:
         redis.sendall(f"AUTH {shop}\r\n".encode())
         assert replies.readline() == b"+OK\r\n"
         with closing(client.watch("k")) as changes:

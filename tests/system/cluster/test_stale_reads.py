@@ -76,7 +76,7 @@ def test_reads_and_watches_leave_a_stale_follower_but_not_one_that_a_test_holds_
 def test_a_watch_that_seeks_a_better_node_may_move_to_another_event_loop(cluster):
     _, *followers = cluster.nodes
     cluster.client().put("color", "blue", w=2)
-    client = AsyncClient([node.url for node in followers], token=cluster.token, ca=cluster.ca_file)
+    client = AsyncClient([node.url for node in followers], token=cluster.token, ca=cluster.ca_file, read="session")
     changes = client.watch("color", timeout=3)
 
     async def next_value():
@@ -84,7 +84,7 @@ def test_a_watch_that_seeks_a_better_node_may_move_to_another_event_loop(cluster
 
     for node in followers:
         # A watch shows the value only once the node has learnt of its commit, which a local read does not need.
-        assert next(node.client().watch("color", timeout=10)).value == "blue"
+        assert next(node.client(read="session").watch("color", timeout=10)).value == "blue"
     for node in followers:
         cluster.isolate(node)
     wait_until(lambda: all(marks(cluster, node) == {"true"} for node in followers))

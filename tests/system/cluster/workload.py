@@ -59,14 +59,14 @@ class HttpEndpoint:
     async def write(
         self, key: str, value: str | None, *, expected: int | None, timeout_ms: float, request_id: str
     ) -> Observation:
-        options = WriteOptions(timeout_ms=timeout_ms, request_id=request_id)
+        # The id is automatic. Without `is_own` it would count as a repeat, and every refusal be recorded as unknown.
+        options, router = WriteOptions(timeout_ms=timeout_ms, request_id=request_id, is_own=True), self._client._router
+        if value is None:
+            write = router.delete(key, **options)
+        else:
+            write = router.put(key, value, if_version=expected or None, if_absent=expected == ABSENT, **options)
         try:
-            if value is None:
-                receipt = await self._client.delete(key, **options)
-            else:
-                receipt = await self._client.put(
-                    key, value, if_version=expected or None, if_absent=expected == ABSENT, **options
-                )
+            receipt = await self._client._write("", write)
         except (ConditionFailed, KeyNotFound) as refusal:
             current = refusal.fields.get("current")
             return Observation(OperationOutcome.CONDITION_FAILED, current if isinstance(current, int) else 0)
