@@ -11,8 +11,8 @@ import redis
 
 from retinue import Client, cli
 from retinue.cli.exporting import exported
-from retinue.client.records import RecordsClient
-from retinue.errors import Compacted
+from retinue.client.records import RecordsClient, _lines
+from retinue.errors import Compacted, Unreachable
 from retinue.node.ttl import now_ms
 from retinue.server.http.record_format import ELEMENT_LIMIT
 from tests.waiting import wait_until
@@ -114,6 +114,27 @@ def test_a_client_may_continue_after_any_line_of_a_response(client, leader):
         ("d", since, ["b"]),
         ("f", since + 1, []),
     ]
+
+
+def test_an_export_names_no_version_if_a_node_on_its_way_drops_since(client):
+    records_client = RecordsClient(client)
+    send = records_client._send
+    records_client._send = lambda method, path, *rest: send(method, path.partition("&since=")[0], *rest)
+    with exported(records_client, "", None) as export:
+        assert (len(b"\n".join(export.chunks()).splitlines()), export.version) == (len(KEYS), None)
+
+
+def test_an_export_fails_if_its_responses_keep_breaking_off_among_the_changes(client, monkeypatch):
+    def until_the_changes(chunks):
+        client.put("b", 1)
+        for line in _lines(chunks):
+            yield line
+            if b'"changed":{"' in line:
+                return
+
+    monkeypatch.setattr("retinue.client.records._lines", until_the_changes)
+    with pytest.raises(Unreachable, match="broke off"):
+        export_with_pauses(client)
 
 
 @pytest.mark.full

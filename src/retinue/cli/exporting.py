@@ -40,8 +40,8 @@ class Export:
         database.executescript(_SCHEMA)
         self.left_out: dict[str, str] = {}
         """The sentences on the keys that no record can hold: by key, or by themselves if the key is no text."""
-        self.version: int | None = 0
-        """The version that the records show; `None` if a node of release 0.34 has served a page, which names none."""
+        self.version: int | None = None
+        """The version that the records show; `None` if that is not known."""
         self._time_ms = 0
 
     def read(self, client: RecordsClient, prefix: str, progress: OnProgress | None) -> None:
@@ -49,18 +49,19 @@ class Export:
         after, count = "", 0
         for page in client.pages(prefix):
             self._add(after, page)
+            self.version, self._time_ms = None if client.may_mix_versions else page.version, page.time_ms
             after, count = page.next or "", count + len(page.records)
             if progress is not None:
                 progress(count, None)
 
     def _add(self, after: str, page: RecordsResponse) -> None:
         self._database.execute("INSERT INTO pages VALUES (?, ?, ?)", (after, page.next, b"\n".join(page.records)))
-        changes = ((key, bytes(record)) for key, record in page.changed.items())
+        changed = page.changed or {}
+        changes = ((key, bytes(record)) for key, record in changed.items())
         self._database.executemany("REPLACE INTO changes VALUES (?, ?)", changes)
-        for key in self.left_out.keys() & page.changed.keys():
+        for key in self.left_out.keys() & changed.keys():
             del self.left_out[key]
         self.left_out |= {key or sentence: sentence for key, sentence in zip_longest(page.too_large, page.left_out)}
-        self.version, self._time_ms = None if self.version is None else page.version, page.time_ms
 
     def chunks(self) -> Iterator[bytes]:
         """The records in the order of their keys. Each chunk is one or more lines, without the last line break."""

@@ -20,7 +20,7 @@ SLOWEST_BYTES_PER_S = 64 << 10
 """The slowest expected upload rate. The time of a body at this rate is added to the timeout of an attempt."""
 
 BROKEN_RESPONSES = 3
-"""An export fails after so many responses in a row without a whole page."""
+"""An export fails after so many responses in a row without progress."""
 
 EMPTY_BODY_BYTES = len(b'{"records":[]}')
 """The size of a request body without its records and their commas."""
@@ -35,7 +35,7 @@ class RecordsResponse(msgspec.Struct):
     too_large: list[str] = []
     version: int | None = None
     time_ms: int = 0
-    changed: dict[str, msgspec.Raw] = {}
+    changed: dict[str, msgspec.Raw] | None = None
 
 
 class Loaded(msgspec.Struct):
@@ -53,18 +53,26 @@ class RecordsClient:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._cluster = ""
+        self.may_mix_versions = False
+        """Whether a page has lacked the changes to the earlier ones, because it has passed a node of release 0.34."""
 
     def pages(self, prefix: str) -> Iterator[RecordsResponse]:
         """Yield all pages of the records with `prefix`. After a broken response, the next begins at its last page."""
         page, failures = RecordsResponse([], [], ""), 0
         while page.next is not None:
-            path, earlier = "/records" + query_of({"prefix": prefix, "after": page.next, "since": page.version}), page
+            after, since = page.next, page.version
+            path = "/records" + query_of({"prefix": prefix, "after": after, "since": since})
             with closing(EventStream(self._client._connections)) as stream:
                 response = self._send("GET", path, None, {"Accept": JSON_LINES}, stream.send)
                 for line in _lines(iter(stream.read, b"")) if response.is_stream else [response.body]:
-                    yield (page := _decoded(line, RecordsResponse))
-            if (failures := failures + 1 if page is earlier else 0) == BROKEN_RESPONSES:
-                raise Unreachable(f"{failures} responses in a row broke off before their first page: retry.")
+                    page = _decoded(line, RecordsResponse)
+                    self.may_mix_versions |= page.version is None or (since is not None and page.changed is None)
+                    yield page
+            failures = failures + 1 if page.next == after else 0
+            if failures == BROKEN_RESPONSES:
+                raise Unreachable(
+                    f"{failures} responses in a row broke off before a further key: check the connection."
+                )
 
     def load(self, records: Sequence[bytes]) -> Loaded:
         """Write records atomically, and only once even if the request is retried.

@@ -55,14 +55,14 @@ class RecordPage(Struct, kw_only=True):
     next: str | None
     version: Count
     time_ms: PageTime
-    changed: Annotated[dict[str, Record | None], IS_CHANGES] = {}
+    changed: Maybe[Annotated[dict[str, Record | None], IS_CHANGES]] = UNSET
 
 
 async def list_records(request: NodeRequest) -> Response:
     """List committed keys in order, each with its whole value, in the form that `POST /records` takes."""
     query = request.query(RecordsQuery)
-    pages = _RecordPages(request.node, query.get("prefix", ""), request.db)
     after, since = query.get("after", ""), query.get("since")
+    pages = _RecordPages(request.node, query.get("prefix", ""), request.db, has_since=since is not None)
     first = await pages.scan(after, since)
     if request.prefers(JSON_LINES):
         return await streamed(request, pages.lines(first, after, first.version if since is None else since), JSON_LINES)
@@ -77,8 +77,8 @@ async def list_records(request: NodeRequest) -> Response:
 class _RecordPages:
     """The pages of the records with a prefix, for one request."""
 
-    def __init__(self, node: Node, prefix: str, db: int) -> None:
-        self._node, self._prefix, self._db = node, prefix, db
+    def __init__(self, node: Node, prefix: str, db: int, *, has_since: bool) -> None:
+        self._node, self._prefix, self._db, self._has_since = node, prefix, db, has_since
 
     async def scan(self, after: str, since: int | None) -> ScanPage:
         """Read the keys above `after`, and the changes after version `since` to the earlier ones."""
@@ -87,6 +87,8 @@ class _RecordPages:
     def page_of(self, scanned: ScanPage) -> tuple[RecordPage, int]:
         """The page with the first `PAGE_BYTES` of a scan that has just ended, without its changes, and their size."""
         page, size_bytes = RecordPage(next=scanned.next, version=scanned.version, time_ms=scanned.time_ms), 0
+        if self._has_since:
+            page.changed = {}
         for key, row in scanned.items:
             if (record := record_of(key, row)) is None:
                 _leave_out(page, key, row)
@@ -158,9 +160,10 @@ def _in_parts(changed: Mapping[str, Row | None]) -> Iterator[dict[str, Row | Non
 
 
 def _add_changes(page: RecordPage, changes: Mapping[str, Row | None]) -> None:
+    changed = page.changed = page.changed or {}
     for key, row in changes.items():
-        page.changed[key] = None if row is None else record_of(key, row)
-        if row is not None and page.changed[key] is None:
+        changed[key] = None if row is None else record_of(key, row)
+        if row is not None and changed[key] is None:
             _leave_out(page, key, row)
 
 
