@@ -47,13 +47,15 @@ def test_redis_sees_the_same_counter(leader, client):
 
 
 @pytest.mark.parametrize("write", [Client.incr, lambda client, key, **ttl: client.update(key, add_one, **ttl)])
-def test_only_a_new_key_gets_the_ttl(client, write):
+def test_only_a_key_without_a_ttl_gets_the_ttl(client, write):
     write(client, "n", ttl=600)
     expires_ms = client.get("n").expires_ms
     assert (write(client, "n", ttl=900), write(client, "n")) == (2, 3)
     assert client.get("n").expires_ms == expires_ms is not None
     client.renew("n", None)
-    assert (write(client, "n", ttl=900), client.get("n").expires_ms) == (4, None)
+    assert (write(client, "n"), client.get("n").expires_ms) == (4, None)
+    assert write(client, "n", ttl=900) == 5
+    assert client.get("n").expires_ms >= expires_ms + 300_000
     client.renew("n", 0.001)
     wait_until(lambda: client.get("n") is None)
     assert write(client, "n", ttl=600) == 1

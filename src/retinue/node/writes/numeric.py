@@ -90,7 +90,7 @@ class NumericCommand:
 class Increment(NumericCommand):
     """Adds `amount` to the counter `key`, which has the name `name` in the table.
 
-    Only a new counter gets the TTL `ttl_ms`, which is 0 for none.
+    A counter without a TTL gets `ttl_ms`, which is 0 for none.
     """
 
     def __init__(self, key: str, name: str, amount: int, ttl_ms: int, request_id: str, db: int) -> None:
@@ -107,7 +107,7 @@ class Increment(NumericCommand):
         """Store the sum as a JSON number, which Redis clients read as its digits."""
         (name,) = self.keys
         if (row := state.get(name)) is None:
-            number, expires_ms = self._amount, state.now_ms + self._ttl_ms if self._ttl_ms else 0
+            number, expires_ms = self._amount, 0
         elif isinstance(row, CollectionRow) or (before := parse_integer(row.value)) is None:
             raise WrongType(
                 f"Key {self._key!r} is no counter, because its value is not a whole number of 64 bits: use another "
@@ -115,6 +115,8 @@ class Increment(NumericCommand):
             )
         else:
             number, expires_ms = before + self._amount, row.expires_ms
+        if self._ttl_ms and not expires_ms:
+            expires_ms = state.now_ms + self._ttl_ms
         if not INTEGER_MIN <= number <= INTEGER_MAX:
             raise Conflict(f"The counter {self._key!r} would not fit into 64 bits: reset it with a put.")
         return _WORDS.unpack(_NUMBER.pack(number)), [(name, content_of(b"%d" % number, Encoding.JSON, expires_ms))]

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 async def increment(request: NodeRequest) -> Response:
-    """Add to a counter, and return the sum as `value`. Only a new counter gets the `ttl`."""
+    """Add to a counter, and return the sum as `value`. The `ttl` applies if the key has no TTL."""
     key, query = request.key_in_path(), request.query(IncrementQuery)
     if request.condition() is not None or await request.read_body(request.node.limits.value_bytes):
         raise BadRequest("An increment takes no condition and no body: give the amount as in ?by=5.")
@@ -38,7 +38,7 @@ async def increment(request: NodeRequest) -> Response:
 
 
 async def update(request: NodeRequest) -> Response:
-    """Replace a value, and keep its TTL. Only a new key gets the `ttl`, and a retry may have another value."""
+    """Replace a value, and keep its TTL. The `ttl` applies if the key has none. A retry may have another value."""
     key, query = request.key_in_path(), request.query(PutQuery)
     value, encoding, ttl_ms = await value_of_put(request)
     changes = expiry.stamped([Change(Kind.PUT, key, value, encoding, ttl_ms or expiry.ttl_ms(query.get("ttl")))])
