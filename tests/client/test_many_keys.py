@@ -1,6 +1,7 @@
 """Conditions in a batch, reads of several keys, and deletes by prefix, against real nodes."""
 
 from contextlib import closing
+from datetime import timedelta
 
 import pytest
 
@@ -25,6 +26,32 @@ from tests.waiting import in_loop, wait_until
 def fill(client, prefix, count):
     for start in range(0, count, 1000):
         client.batch({f"{prefix}{number:05}": number for number in range(start, min(start + 1000, count))})
+
+
+# --- puts, deletes and TTLs ---
+
+
+def test_a_batch_replaces_a_folder(client):
+    fill(client, "flags/", 1000)
+    new = {f"flags/{number:05}": "new" for number in range(0, 1000, 2)}
+    client.batch(new, deletes=[item.key for item in client.scan("flags/")])
+    assert {item.key: item.value for item in client.scan("flags/")} == new
+
+
+def test_each_key_of_a_batch_may_have_its_own_ttl(client):
+    client.put("balance", 0, ttl=600)
+    client.batch({"balance": 1, "a": 1, "b": b"\xff", "c": 1}, ttl={"a": 600, "b": timedelta(seconds=900), "c": None})
+    balance, a, b, c = (item.expires_ms for item in client.get_many(["balance", "a", "b", "c"]))
+    assert (balance, b - a, c) == (None, 300_000, None)
+
+
+@pytest.mark.parametrize(
+    ("ttl", "cause"), [({"gone": 60}, "'gone', which the batch does not store"), ({"a": 0}, "'a' has a wrong TTL")]
+)
+def test_a_wrong_ttl_of_a_batch_names_its_key(client, ttl, cause):
+    with pytest.raises(BadRequest, match=cause):
+        client.batch({"a": 1}, deletes=["gone"], ttl=ttl)
+    assert client.get("a") is None
 
 
 # --- conditions ---

@@ -1,7 +1,7 @@
 """The writes of `Client` and `AsyncClient`, without I/O. They are flows, like all operations in `router.py`."""
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, TypedDict, Unpack
 
 import msgspec
@@ -143,13 +143,14 @@ class Writing(Retries):
         deletes: Iterable[str] = (),
         *,
         if_versions: Mapping[str, int | str] | None = None,
-        ttl: Duration | None = None,
+        ttl: Duration | Mapping[str, Duration | None] | None = None,
         **options: Unpack[WriteOptions],
     ) -> Flow[WriteReceipt]:
         """Write several keys atomically, if the keys of `if_versions` have these versions."""
-        pairs, ttl_field = arguments.key_value_pairs(puts), _ttl_field(ttl)
-        writes = [{"key": key, **value_fields(value), **ttl_field} for key, value in pairs]
-        writes += [{"key": key, "delete": True} for key in arguments.key_list(deletes, "deletes")]
+        values = dict(arguments.key_value_pairs(puts))
+        ttl_fields = _ttl_fields(ttl, values)
+        writes = [{"key": key, **value_fields(value), **ttl_fields.get(key, {})} for key, value in values.items()]
+        writes += [{"key": key, "delete": True} for key in arguments.key_list(deletes, "deletes") if key not in values]
         if not writes:
             raise InvalidValue("The batch is empty: give it at least one put or delete.")
         versions = arguments.key_versions(if_versions)
@@ -159,7 +160,7 @@ class Writing(Retries):
         if failing := {key: NO_TAG for key, tag in tags.items() if tag != _ABSENT_TAG}:
             write.failing = _batch_write(encoded, failing)
         flow = self._rejecting_tags(self._write(write, **options), versions, sent)
-        return self._recording_tags(flow, [key for key, _ in pairs])
+        return self._recording_tags(flow, list(values))
 
     def delete_prefix(self, prefix: str, request_id: RequestId) -> Flow[int]:
         """Delete the keys with a prefix, page by page, and return their number."""
@@ -342,3 +343,21 @@ def _recovered_header(cluster: str) -> dict[str, str]:
 def _ttl_field(ttl: Duration | None) -> dict[str, object]:
     """The field `ttl` of a request body, or no field if `ttl` is `None`."""
     return {} if ttl is None else {"ttl": arguments.ttl_seconds(ttl)}
+
+
+def _ttl_fields(
+    ttl: Duration | Mapping[str, Duration | None] | None, keys: Collection[str]
+) -> dict[str, dict[str, object]]:
+    """The field `ttl` of those of the `keys` that the argument `ttl` of a batch concerns."""
+    if not isinstance(ttl, Mapping):
+        return dict.fromkeys(keys, _ttl_field(ttl))
+    fields = {}
+    for given_key, duration in ttl.items():
+        if (key := arguments.key_text(given_key)) not in keys:
+            raise BadRequest(f"ttl names the key {key!r}, which the batch does not store: add it to the puts.")
+        try:
+            fields[key] = _ttl_field(duration)
+        except BadRequest as error:
+            reraise_interruption(error)
+            raise BadRequest(f"Key {key!r} has a wrong TTL: {error.detail}") from None
+    return fields
