@@ -2,13 +2,12 @@
 
 import enum
 import json
-from collections import deque
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import cached_property
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, Any
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -111,97 +110,6 @@ class Team:
     scores: dict[str, int]
 
 
-class Pair(msgspec.Struct, array_like=True, tag=True):
-    left: int
-
-
-class Sparse(msgspec.Struct, omit_defaults=True, rename="camel", tag=True):
-    page_size: int = 0
-
-
-class Named(TypedDict):
-    name: str
-
-
-@dataclass(frozen=True)
-class Tag:
-    name: str
-    parent: Tag | None = None
-
-
-@dataclass
-class SortedTags:
-    tags: list[Tag]
-
-    def __post_init__(self):
-        self.tags.sort(key=lambda tag: tag.name)
-
-
-PERSON = {"user": "ada", "email": "ada@example.org"}
-
-
-@pytest.mark.parametrize(
-    ("stored", "value_type", "path"),
-    [
-        (PERSON, Session, "email"),
-        (json.dumps(PERSON), Session, "email"),
-        ({"lead": {"user": "ada"}, "members": [PERSON], "scores": {}}, Team, "members.0.email"),
-        ({"7": PERSON}, dict[int, Session], "7.email"),
-        ({"name": "ada", "age": 3}, Named, "age"),
-        (["Pair", 1, 2], Pair, "2"),
-        ([{"name": "a"}, {"name": "a", "color": "red"}], set[Tag], "1.color"),
-        ([{"name": "a"}, {"name": "b", "parent": {"name": "a", "color": "red"}}], frozenset[Tag], "1.parent.color"),
-        (["a", {"name": "a", "color": "red"}], set[Tag | str], "1.color"),
-    ],
-)
-def test_an_update_does_not_delete_a_field_that_its_type_lacks(client, stored, value_type, path):
-    client.put("k", stored)
-    with pytest.raises(WrongType, match=rf"'k' has the field `\$\.{path}\b"):
-        client.update("k", lambda value: value, type=value_type)
-    assert client.get("k").value == stored
-
-
-@pytest.mark.parametrize(
-    ("stored", "value_type"),
-    [
-        ([{"type": "Sparse", "pageSize": 0}], list[Sparse]),
-        (["Pair", 1], Pair),
-        ({AT.isoformat(): 1}, dict[datetime, int]),
-        ({"cart": [{"a": 1}, {"b": 2}]}, dict),
-        ([3, 1, 2], set[int]),
-        ([{"name": "a"}, {"name": "b", "parent": {"name": "a"}}], set[Tag]),
-        (["a", {"name": "a"}], set[Tag | str]),
-        ({"tags": [{"name": "b", "parent": {"name": "a"}}, {"name": "a"}]}, SortedTags),
-        ("[[1, 2]]", str),
-        ('{"a": 1}', str),
-        ('{"a": 12345678901234567.89}', dict[str, Decimal]),
-    ],
-)
-def test_an_update_takes_any_spelling_of_its_type(client, stored, value_type):
-    client.put("k", stored)
-    before = client.get("k", type=value_type).value
-    assert client.update("k", lambda value: value, type=value_type) == client.get("k", type=value_type).value == before
-
-
-def test_an_update_takes_no_string_for_another_type(client):
-    with pytest.raises(BadRequest, match="does not fit its type"):
-        client.update("k", lambda _: "2", type=int)
-
-
-@dataclass
-class AdminSession(Session):
-    level: int = 1
-
-
-@pytest.mark.parametrize(
-    ("result", "value_type", "path"), [(AdminSession("ada"), Session, "level"), ({"name": "a", "age": 3}, Named, "age")]
-)
-def test_an_update_stores_no_field_that_its_type_lacks(client, result, value_type, path):
-    with pytest.raises(BadRequest, match=rf"has returned the field `\$\.{path}`"):
-        client.update("k", lambda _: result, type=value_type)
-    assert client.get("k") is None
-
-
 @pytest.mark.parametrize("value_type", [Raw, "int", Session | Team, list[Raw]])
 def test_an_unsupported_type_names_the_key(client, value_type):
     client.put("k", [{}])
@@ -235,7 +143,7 @@ def test_a_value_that_does_not_fit_names_the_key_and_the_field(client, value, va
 )
 def test_a_value_that_would_not_return_is_refused(client, value):
     for write in lambda: client.put("k", value), lambda: client.batch({"good": 1, "k": value}):
-        with pytest.raises(BadRequest, match="key 'k' cannot be encoded"):
+        with pytest.raises(BadRequest, match="key 'k' cannot be stored"):
             write()
 
 
@@ -269,51 +177,55 @@ def test_a_pydantic_model_that_would_lose_a_field_is_refused(client, pydantic):
         doubled: Annotated[int, pydantic.AfterValidator(lambda number: 2 * number)] = 0
         anything: Any = None
 
-    for name, value in {"password": "secret", "hidden": "x", "doubled": 1, "anything": float("inf")}.items():
+    for name, value in {"password": "secret", "hidden": "x", "doubled": 1, "anything": AT}.items():
         with pytest.raises(BadRequest, match=f"Account.{name} would read back"):
             client.put("k", Account(**{name: value}))
     client.put("k", Account(note="*" * 20))
 
 
 @pytest.mark.full
-def test_an_update_knows_the_aliases_and_computed_fields_of_a_model(client, pydantic):
-    class User(pydantic.BaseModel):
-        name: str = pydantic.Field(alias="userName")
+@pytest.mark.parametrize("place", ["alone", "list", "dataclass", "alias", "text"])
+def test_pydantic_validates_its_dataclass_in_any_place(client, pydantic, place):
+    @pydantic.dataclasses.dataclass
+    class User:
+        age: int = pydantic.Field(default=0, ge=0)
+        tags: list[str] = pydantic.Field(default_factory=list)
 
-        @pydantic.computed_field
-        def initial(self) -> str:
-            return self.name[0]
+    @dataclass
+    class Owned:
+        owner: User | None
 
-    client.put("k", {"userName": "ada", "initial": "a"})
-    client.update("k", lambda _: User(userName="bob"), type=User)
-    assert client.get("k").value == {"name": "bob"}
-    client.put("k", [{"name": "ada", "age": 3}])
-    with pytest.raises(WrongType, match=r"\$\.0\.age"):
-        client.update("k", lambda users: users, type=pydantic.RootModel[list[User]])
-    with pytest.raises(WrongType, match=r"\$\.0\.age"):
-        client.update("k", lambda users: users, type=pydantic.RootModel[deque[User]])
-
-
-@pytest.mark.full
-def test_an_update_pairs_the_fields_of_a_dict_by_name(client, pydantic):
-    class Parts(pytest.importorskip("typing_extensions").TypedDict):
-        tag: Tag
-        others: SortedTags
-
-    client.put("k", {"others": {"tags": []}, "tag": {"name": "a"}})
-    parts = client.update("k", lambda parts: parts, type=pydantic.RootModel[Parts])
-    assert parts.root["tag"] == Tag("a")
+    type Users = list[User]
+    value_type, wrap, unwrap = {
+        "alone": (User, lambda user: user, lambda user: user),
+        "list": (list[User], lambda user: [user], lambda users: users[0]),
+        "dataclass": (Owned, lambda user: {"owner": user}, lambda owned: owned.owner),
+        "alias": (Users, lambda user: [user], lambda users: users[0]),
+        "text": (User, json.dumps, lambda user: user),
+    }[place]
+    client.put("k", wrap({"age": 3}))
+    assert unwrap(client.get("k", type=value_type).value) == User(3, [])
+    client.put("k", wrap({"age": -5}))
+    with pytest.raises(WrongType, match=r"greater than or equal to 0.*\.age"):
+        client.get("k", type=value_type)
 
 
 @pytest.mark.full
-def test_an_update_knows_the_fields_of_an_attrs_class(client):
-    attrs = pytest.importorskip("attrs")
-    user_type = attrs.make_class("User", {"user": attrs.field(type=str)})
-    client.put("k", PERSON)
-    with pytest.raises(WrongType, match=r"\$\.email"):
-        client.update("k", lambda user: user, type=user_type)
-    client.put("k", {"user": "ada"})
-    assert client.update("k", lambda _: user_type("bob"), type=user_type) == user_type("bob")
+def test_a_pydantic_dataclass_is_written_by_pydantic_or_refused(client, pydantic):
+    @pydantic.dataclasses.dataclass
+    class Site:
+        url: pydantic.AnyUrl
+        salt: bytes
+
+    class Outer(msgspec.Struct):
+        site: Site
+
+    site = Site("https://example.org", b"abcd")
+    client.put("k", site)
+    assert client.get("k", type=Site).value == site
+    for call in lambda: client.put("k", Outer(site)), lambda: client.get("k", type=Outer):
+        with pytest.raises(BadRequest, match="pydantic must support all its parts"):
+            call()
 
 
 @pytest.mark.full

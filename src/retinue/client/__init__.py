@@ -7,7 +7,8 @@ and gets their responses, and does no I/O itself. So the blocking and the asynci
 has their reads, `writing.py` their writes, and `updating.py` and `turns.py` the loop of `update`.
 `retries.py` has leader discovery and failover, and `session.py` the session token.
 `arguments.py` validates arguments, and `results.py` has the result types.
-`values.py` converts typed values, and `losses.py` finds what such a conversion would lose.
+`values.py` encodes and decodes values, with `conversion.py` for typed ones and `parts.py` for their fields.
+`round_trip.py` checks each typed write, and `typed_update.py` and `merging.py` keep what an update has not changed.
 `locks.py` has `Lock` and `AsyncLock`, and `lease.py` their protocol.
 `blocking_pool.py` and `pool.py` are the two transports, which share the HTTP code in `wire.py`.
 An exception of the application may strike at any line: read `interruptions.py` before you write an `except` clause.

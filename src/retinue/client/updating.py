@@ -4,17 +4,17 @@ import inspect
 from contextlib import AbstractContextManager
 from typing import Any
 
-import msgspec
-
 from retinue.client import arguments
 from retinue.client.arguments import Duration, RequestId
 from retinue.client.interruptions import reraise_interruption
-from retinue.client.losses import unread_field
+from retinue.client.merging import UnknownFieldError
 from retinue.client.results import KeyValue, WriteReceipt, key_value
 from retinue.client.retries import Flow
+from retinue.client.round_trip import NotStorableError
 from retinue.client.router import Router
 from retinue.client.turns import Turn
-from retinue.client.values import exactly, parsed, plain, typed
+from retinue.client.typed_update import TypedUpdate
+from retinue.client.values import plain, typed
 from retinue.client.writing import NO_TAG
 from retinue.errors import BadRequest, ConditionFailed, QuorumTimeout, RetinueError, WrongType
 from retinue.plumbing.clock import now_s
@@ -33,6 +33,7 @@ class UpdateLoop:
         self._request_id = arguments.idempotency_key(request_id)
         self._version = self._conflicts = 0
         self._end_s: float | None = None
+        self._typed: TypedUpdate | None = None
 
     def take_turn(self) -> AbstractContextManager[Turn]:
         """Wait behind this client's other updates of the key.
@@ -89,19 +90,14 @@ class UpdateLoop:
 
     def _read(self) -> Flow[None]:
         item = yield from self._router.get(self._key, read="committed")
-        self.value = None
         self._version = 0 if item is None else item.version
-        if item is None:
-            return
-        if item.type != "string":
+        if item is not None and item.type != "string":
             raise WrongType(f"Key {self._key!r} is a {item.type}: change it with Redis commands.", key=self._key)
-        self.value = self._value_of(item)
-        if self._type is not None and (path := unread_field(parsed(item.value), self.value)):
-            raise WrongType(
-                f"Key {self._key!r} has the field `{path}`, which its type lacks, so the update would delete it: add "
-                "the field to the type, or update the key without `type`.",
-                key=self._key,
-            )
+        if self._type is None:
+            self.value = None if item is None else item.value
+        else:
+            self._typed = TypedUpdate(self._key, item, self._type)
+            self.value = self._typed.value
 
     def _value_of(self, item: KeyValue) -> object:
         return (item if self._type is None else typed(item, self._type)).value
@@ -112,8 +108,7 @@ class UpdateLoop:
         if inspect.iscoroutine(self.value):
             self.value.close()
             raise self._bad_result("is async: pass it to the update of an AsyncClient.")
-        value = plain(self._key, self.value)
-        self.value = self._read_back(value)
+        value, self.value = self._stored_for(self.value)
         # `_recall` has ended any doubt that came with the id.
         receipt = yield from self._router.replace(
             self._key, value, self._version, self._ttl_s, request_id=self._request_id, is_own=True
@@ -121,25 +116,27 @@ class UpdateLoop:
         if self._request_id:  # A concurrent call with the same id may have been faster.
             self._take_first_result(receipt)
 
-    def _read_back(self, value: object) -> object:
-        """Return the function's result as the next update will read it. Raises `BadRequest` if that would lose data.
-
-        Without these checks, this update would succeed, and only the next one would fail.
-        """
-        if self._type is None:
-            if value != self.value:
+    def _stored_for(self, result: object) -> tuple[object, object]:
+        """What to store for the function's result, and what a read of it gives. Raises unless that is the result."""
+        if self._typed is None:
+            if (value := plain(self._key, result)) != result:
                 raise self._bad_result(
                     "has returned more than plain JSON, such as an object or a tuple: pass its `type`."
                 )
-            return value
+            return value, value
         try:
-            result = exactly(self._key, value, self._type)
-        except msgspec.ValidationError as error:
+            return self._typed.stored_for(result)
+        except NotStorableError as error:
             reraise_interruption(error)
-            raise self._bad_result(f"has returned a value that does not fit its type ({error}).") from None
-        if path := unread_field(value, result):
-            raise self._bad_result(f"has returned the field `{path}`, which its type lacks: add it to the type.")
-        return result
+            raise self._bad_result(f"has returned a value that does not fit its type: {error}.") from None
+        except UnknownFieldError as error:
+            reraise_interruption(error)
+            raise WrongType(
+                f"Key {self._key!r} has the field `{error.path}`, which its type lacks. The function has replaced "
+                "elements of that list or set, so the field could be lost: change a list's elements in place, or add "
+                "the field to the type.",
+                key=self._key,
+            ) from None
 
     def _bad_result(self, problem: str) -> BadRequest:
         return BadRequest(f"The function that updates key {self._key!r} {problem}")

@@ -1,4 +1,4 @@
-"""Values between Python and JSON. msgspec converts the types that JSON lacks, and a pydantic model converts itself."""
+"""Values in the bodies of requests, and stored values as the `type` that a read names."""
 
 import base64
 import dataclasses
@@ -12,19 +12,28 @@ from uuid import UUID
 import msgspec
 
 from retinue.client.arguments import BYTES_TYPES
+from retinue.client.conversion import UNSUPPORTED, from_json, from_text
 from retinue.client.interruptions import reraise_interruption, suppress_own
-from retinue.client.losses import changed_field, is_model
+from retinue.client.parts import is_record
 from retinue.client.results import KeyValue
+from retinue.client.round_trip import checked_json
 from retinue.errors import BadRequest, WrongType
 
 # --- writing ---
+
+
+@dataclasses.dataclass
+class _NamedTuple:
+    """A named tuple with annotations. `json` would take it for a list, and so skip its check."""
+
+    value: object
 
 
 def value_fields(value: object) -> dict[str, object]:
     """Encode a value as fields of a JSON object."""
     if isinstance(value, BYTES_TYPES):
         return {"value": base64.b64encode(value).decode(), "encoding": "base64"}
-    return {"value": value}
+    return {"value": _NamedTuple(value) if isinstance(value, tuple) and is_record(value) else value}
 
 
 def json_body(document: object, key: str = "", *, is_text: bool = False) -> bytes:
@@ -39,7 +48,7 @@ def json_body(document: object, key: str = "", *, is_text: bool = False) -> byte
     except (TypeError, ValueError, RecursionError) as error:
         reraise_interruption(error)
         subject = f"The value of key {key!r}" if key else "The value"
-        raise BadRequest(f"{subject} cannot be encoded as JSON: {error}.") from None
+        raise BadRequest(f"{subject} cannot be stored as JSON: {error}.") from None
 
 
 def _encoded(document: object) -> bytes:
@@ -71,23 +80,7 @@ def _builtins_of(value: object) -> object:
         raise TypeError("it has bytes inside a dict, a list or a set. Store them under a key of their own")
     if isinstance(value, set | frozenset):
         return list(value)
-    return msgspec.to_builtins(value, str_keys=True, enc_hook=_dump_model)
-
-
-def _dump_model(model: Any) -> object:
-    """Convert a pydantic model to plain JSON values. Raises `TypeError` unless they would read back as the same model.
-
-    A secret, an excluded field or a validator may make them differ.
-    """
-    name = type(model).__name__
-    if not is_model(model):
-        raise TypeError(
-            f"it has an object of type {name}. Pass JSON, bytes, a dataclass, or a msgspec or pydantic model"
-        )
-    fields = model.model_dump(mode="json", by_alias=False, round_trip=True)
-    if path := changed_field(model, _load_model(type(model), fields), name):
-        raise TypeError(f'{path} would read back with another value. To accept that, pass model_dump(mode="json")')
-    return fields
+    return checked_json(value.value if isinstance(value, _NamedTuple) else value)
 
 
 _JSON_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_builtins_of)
@@ -98,8 +91,8 @@ _JSON_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators
 def typed(item: KeyValue, value_type: Any) -> KeyValue:
     """A copy of `item` with a value of `value_type`. Raises `WrongType`, and `BadRequest` for an unsupported type."""
     try:
-        with _supported(item.key, value_type):
-            return dataclasses.replace(item, value=_converted(item, value_type))
+        with supported(item.key, value_type):
+            return dataclasses.replace(item, value=converted(item, value_type))
     except msgspec.ValidationError as error:
         reraise_interruption(error)
         raise WrongType(
@@ -109,24 +102,16 @@ def typed(item: KeyValue, value_type: Any) -> KeyValue:
         ) from None
 
 
-def exactly(key: str, value: object, value_type: Any) -> object:
-    """Convert a plain JSON value or bytes to `value_type`. Raises `msgspec.ValidationError`.
-
-    Unlike in a typed read, a string is not parsed as a number or as JSON.
-    """
-    with _supported(key, value_type):
-        return _convert(value, value_type, builtin_types=BYTES_TYPES if isinstance(value, str | bytes) else None)
-
-
 @contextmanager
-def _supported(key: str, value_type: Any) -> Iterator[None]:
+def supported(key: str, value_type: Any) -> Iterator[None]:
+    """Raise `BadRequest` if a conversion in the block does not support `value_type`."""
     try:
         yield
-    except (TypeError, NameError, NotImplementedError) as error:
+    except UNSUPPORTED as error:
         reraise_interruption(error)
         raise BadRequest(
-            f"Key {key!r} cannot be read as {_name_of(value_type)} ({error}): give a dataclass, a model of msgspec or "
-            "pydantic, or another type that msgspec supports."
+            f"Key {key!r} cannot be read as {_name_of(value_type)} ({error}): give a type whose annotations are "
+            "all defined at run time, and supported by msgspec or pydantic."
         ) from None
 
 
@@ -134,36 +119,33 @@ def _name_of(value_type: Any) -> str:
     return value_type.__name__ if isinstance(value_type, type) else repr(value_type)
 
 
-def _convert(value: object, value_type: Any, **options: Any) -> object:
-    return msgspec.convert(value, value_type, str_keys=True, dec_hook=_load_model, **options)
+def converted(item: KeyValue, value_type: Any) -> object:
+    """Convert a value. Raises `msgspec.ValidationError`.
 
-
-def _converted(item: KeyValue, value_type: Any) -> object:
-    """Convert a value. Redis clients store only strings, so a string may stand for bytes, a number or any JSON.
-
-    Only a string inside a JSON value can be base64.
+    Redis clients store only strings, so a string may stand for bytes, a number or any JSON. Only a string inside a JSON
+    value can be base64.
     """
     value = item.value
     if item.type == "string" and not isinstance(value, str | bytes):
-        return _convert(value, value_type)
+        return from_json(value, value_type)
     try:
-        return _convert(value, value_type, builtin_types=BYTES_TYPES)
+        return from_json(value, value_type, builtin_types=BYTES_TYPES)
     except msgspec.ValidationError as error:
         reraise_interruption(error)
         with suppress_own(msgspec.ValidationError):
             # Unless `UUID` is listed, msgspec takes any 16 bytes for one.
-            return _convert(_as_bytes(value), value_type, builtin_types=(*BYTES_TYPES, UUID))
+            return from_json(_as_bytes(value), value_type, builtin_types=(*BYTES_TYPES, UUID))
         if item.type == "string":
-            if parsed(value) is value:
+            if _parsed(value) is value:
                 raise
-            return msgspec.json.decode(value, type=value_type, dec_hook=_load_model)
-    result = _convert(value, value_type, strict=False)
+            return from_text(value, value_type)
+    result = from_json(value, value_type, strict=False)
     if _has_bytes(result):
         raise msgspec.ValidationError(f"The elements of a {item.type} must be read all as bytes, or none")
     return result
 
 
-def parsed(value: object) -> object:
+def _parsed(value: object) -> object:
     """Decode a string or bytes that contain JSON. Any other value is returned unchanged."""
     if isinstance(value, str | bytes):
         with suppress_own(ValueError, msgspec.DecodeError):
@@ -183,15 +165,3 @@ def _as_bytes(value: object) -> object:
 def _has_bytes(value: object) -> bool:
     builtins = partial(msgspec.to_builtins, value, enc_hook=repr)
     return bool(builtins() != builtins(builtin_types=BYTES_TYPES))
-
-
-def _load_model(model_type: Any, fields: object) -> Any:
-    if not hasattr(model_type, "model_validate_json"):
-        raise NotImplementedError(f"{model_type!r} is no such type")
-    try:
-        return model_type.model_validate_json(msgspec.json.encode(fields), by_alias=True, by_name=True)
-    except ValueError as error:
-        reraise_interruption(error)
-        # pydantic's own text quotes the stored value, which would then appear in logs.
-        problem = error.errors()[0]  # type: ignore[attr-defined]
-        raise ValueError(f"{problem['msg']} - in `{'.'.join(map(str, ('$', *problem['loc'])))}`") from None

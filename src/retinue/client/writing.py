@@ -93,7 +93,7 @@ class Writing(Retries):
         elif isinstance(value, arguments.BYTES_TYPES):
             body, headers = bytes(value), {"Content-Type": "application/octet-stream"}
         else:
-            body, headers = json_body({"value": value}, key, is_text=type(value) is str), {"Content-Type": JSON}
+            body, headers = json_body(value_fields(value), key, is_text=type(value) is str), {"Content-Type": JSON}
         if if_absent:
             headers["If-None-Match"] = "*"
         write = _Write("PUT", "/kv/", key, body, headers, is_conditional=bool(if_absent))

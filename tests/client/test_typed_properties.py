@@ -1,0 +1,75 @@
+"""The two rules of typed values, on generated types and documents. Each failure names its seed."""
+
+import copy
+import json
+import random
+from collections import Counter
+
+import pydantic
+import pytest
+
+from retinue.errors import BadRequest
+from tests.client.shapes import Container, Record, random_record
+from tests.selection import IS_LONG
+
+SEEDS = range(5000 if IS_LONG else 200)
+
+pytestmark = pytest.mark.full
+
+
+def test_each_put_is_refused_or_reads_back_equal(client):
+    outcomes = Counter()
+    for seed in SEEDS:
+        rng = random.Random(seed)
+        shape = random_record(rng, has_traps=True)
+        try:
+            value = shape.value(rng)
+        except pydantic.ValidationError:
+            continue
+        try:
+            client.put(f"k{seed}", value)
+        except BadRequest:
+            outcomes["refused"] += 1
+            assert not shape.is_safe, seed
+            assert client.get(f"k{seed}") is None, seed
+        else:
+            outcomes["stored"] += 1
+            assert client.get(f"k{seed}", type=type(value)).value == value, seed
+    assert min(outcomes["refused"], outcomes["stored"]) > len(SEEDS) / 5
+
+
+def change_one_field(rng, shape, value, document):
+    """Change one field of a record in `value`, and make the same change in `document`."""
+    shape, record, fields = rng.choice(shape.records(value, document))
+    containers = [
+        name
+        for name, part in shape.parts.items()
+        if isinstance(part, Container) and isinstance(part.element, Record) and getattr(record, name)
+    ]
+    if not containers or rng.random() < 0.3:
+        record.visit_count += 1
+        fields[shape.spell("visit_count")] += 1
+        return
+    name = rng.choice(containers)
+    for container in getattr(record, name), fields[shape.spell(name)]:
+        if isinstance(container, dict):
+            container["moved"] = container.pop("key0")
+        elif len(container) == 2:
+            del container[0]
+        else:
+            container.append(container.pop(0))
+
+
+def test_an_update_of_one_field_leaves_every_other_field_as_it_was(client):
+    for seed in SEEDS:
+        rng = random.Random(seed)
+        shape = random_record(rng, has_traps=False)
+        client.put("k", stored := shape.document(rng))
+        expected = copy.deepcopy(stored)
+
+        def change(value, rng=rng, shape=shape, expected=expected):
+            change_one_field(rng, shape, value, expected)
+            return value
+
+        client.update("k", change, type=shape.annotation)
+        assert json.dumps(client.get("k").value) == json.dumps(expected), seed
