@@ -259,9 +259,10 @@ def _shows(entry: Entry, key: str, row: Row) -> bool:
 
 
 def _is_stamped_anew(entry: Entry, other: Entry) -> bool:
-    """Whether `other` is of a later epoch, and lists the same request ids with another time."""
+    """Whether `other` is of a later epoch, and is the same write, whose request ids have another time."""
     is_later = other.epoch > entry.epoch and other.request_id != entry.request_id
-    return is_later and other.request_ids() == entry.request_ids()
+    is_same_write = (other.kind, other.key, other.value) == (entry.kind, entry.key, entry.value)
+    return is_later and is_same_write and other.request_ids() == entry.request_ids()
 
 
 def _same_content(one: Entry, other: Entry) -> bool:
