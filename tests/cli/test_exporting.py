@@ -168,6 +168,11 @@ def test_the_subcommands_report_their_version(client, leader, capsys):
     assert json.loads(capsys.readouterr().out)["version"] == leader.last_version
 
 
+def test_the_subcommand_scan_lists_in_reverse(client, leader, capsys):
+    assert cli.main(["scan", "--reverse", "--after", "h", "--limit", "2", "--url", leader.http.url]) == 0
+    assert capsys.readouterr().out == "f\t0\nd\t0\n"
+
+
 @pytest.mark.full
 def test_the_memory_of_an_export_grows_neither_with_its_records_nor_with_their_changes(retinue_node):
     client, value, rewritten = retinue_node.client(), "x" * 100_000, []

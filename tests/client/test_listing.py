@@ -67,11 +67,33 @@ def test_later_pages_correct_the_earlier_ones(client, leader):
     assert (listing.version, listing.next) == (leader.last_version, None)
 
 
+@pytest.mark.parametrize("db", [0, 3])
+@pytest.mark.parametrize("prefix", ["", "a", "a/", "\x7f", "\U0010ffff", "absent"])
+def test_a_reverse_listing_has_the_keys_of_its_database_from_the_highest_down(leader, db, prefix):
+    with closing(Raw(leader.resp.port)) as redis, Client(leader.http.url, db=db) as client:
+        for number in 0, 2, 3, 4:
+            redis("SELECT", number), redis("SET", b"a/\xff", 1), redis("SET", f"a/{number}", 1)
+        keys = ["a", "a/é", "a0", "\x7f", leader.node.names.mark + "0:x", "\x7f~", "\U0010ffff", "\U0010ffffz"]
+        client.batch(dict.fromkeys(keys, 1))
+        expected = sorted([key for key in [*keys, f"a/{db}"] if key.startswith(prefix)], reverse=True)
+        assert [item.key for item in client.scan(prefix, reverse=True)] == expected
+        for after in keys:
+            listing = client.scan(prefix, after=after, limit=3, reverse=True)
+            below = [key for key in expected if key < after]
+            assert ([item.key for item in listing], listing.next) == (below[:3], below[2] if below[3:] else None)
+
+
+def test_a_parameter_for_the_reverse_order_is_not_ignored(leader):
+    assert "GET /reversed" in leader("GET", "/kv?reverse=1").json()["detail"]
+
+
+@pytest.mark.parametrize("route", ["kv", "reversed"])
 @pytest.mark.parametrize("seed", range(20))
-def test_a_listing_equals_one_page_of_its_version(client, leader, seed):
+def test_a_listing_equals_one_page_of_its_version(client, leader, seed, route):
     rng, others = random.Random(seed), Client(leader.http.url, db=1)
     names = [f"a/{letter}" for letter in "abcdefghijklé😀"]
-    after, limit = rng.choice(["", "a/c"]), rng.choice([None, 1, 3, 5])
+    after, limit = rng.choice(["", "a/c", "a/i"]), rng.choice([None, 1, 3, 5])
+    reverse = route == "reversed"
 
     def send(request):
         changed = rng.sample(names, 5)
@@ -80,11 +102,11 @@ def test_a_listing_equals_one_page_of_its_version(client, leader, seed):
         return client._connections.send(request)
 
     with others:
-        listing = client._run(client._router.scan("a/", after=after, limit=limit), send)
-    page = leader("GET", f"/kv?prefix=a/&after={after}&limit={limit or 100}").json()
+        listing = client._run(client._router.scan("a/", after=after, limit=limit, reverse=reverse), send)
+    page = leader("GET", f"/{route}?prefix=a/&after={after}&limit={limit or 100}").json()
     assert values(listing) == [(item["key"], item["value"]) for item in page["items"]]
     assert listing.version == page["version"]
-    assert listing.next == page["next"] or not client.scan("a/", after=listing.next).items
+    assert listing.next == page["next"] or not client.scan("a/", after=listing.next, reverse=reverse).items
 
 
 def test_values_that_expire_together_leave_a_listing_together(client, leader):
@@ -120,8 +142,10 @@ def test_a_flush_between_two_pages_empties_the_listing(client, leader, further):
         assert values(scan_with_pauses(client, lambda: redis("FLUSHALL"))) == []
 
 
-@pytest.mark.parametrize("read", ["committed", "session", "local"])
-def test_a_listing_continues_on_the_next_leader(host, monkeypatch, read):
+@pytest.mark.parametrize(
+    ("read", "reverse"), [("committed", False), ("session", False), ("local", False), ("committed", True)]
+)
+def test_a_listing_continues_on_the_next_leader(host, monkeypatch, read, reverse):
     monkeypatch.setattr("retinue.client.listing.PAGE_SIZE", 2)
     cluster = Cluster(host, write_quorum=1)
     urls = [cluster.url(number) for number in range(3)]
@@ -132,9 +156,10 @@ def test_a_listing_continues_on_the_next_leader(host, monkeypatch, read):
 
     with Client(urls) as writer, Client(urls, read=read) as reader:
         writer.batch(dict.fromkeys(KEYS, 0))
-        listing = scan_with_pauses(reader, write_and_lose_the_leader)
+        listing = scan_with_pauses(reader, write_and_lose_the_leader, reverse=reverse)
     cluster.stop()
-    assert [item.value for item in listing] in ([1, 0, 0, 0, -1], *([[0] * 5] if read != "committed" else []))
+    found = [item.value for item in listing.items[:: -1 if reverse else 1]]
+    assert found in ([1, 0, 0, 0, -1], *([[0] * 5] if read != "committed" else []))
 
 
 def test_both_clients_find_the_right_total_during_transfers(nodes):
@@ -149,7 +174,7 @@ def test_both_clients_find_the_right_total_during_transfers(nodes):
 
     async def scan_in_loop():
         async with AsyncClient(nodes.url(0)) as client:
-            return await client.scan("account/")
+            return await client.scan("account/", reverse=True)
 
     with Client(nodes.url(0)) as writer, Client(nodes.url(1), read="local") as reader, ThreadPoolExecutor() as pool:
         for start in range(0, len(accounts), 500):
@@ -163,3 +188,4 @@ def test_both_clients_find_the_right_total_during_transfers(nodes):
         transfers.result()
     assert {sum(item.value for item in listing) for listing in found} == {250_000}
     assert len({listing.version for listing in found}) > 1
+    assert [[item.key for item in listing] for listing in found[:2]] == [accounts, accounts[::-1]]

@@ -46,9 +46,9 @@ def renaming(served):
 
 
 @contextmanager
-def stream_of(served, query=""):
+def stream_of(served, query="", route="kv"):
     with closing(http.client.HTTPConnection("127.0.0.1", served.client.port, timeout=20)) as connection:
-        connection.request("GET", f"/kv?prefix=k/{query}", headers=LINES)
+        connection.request("GET", f"/{route}?prefix=k/{query}", headers=LINES)
         with connection.getresponse() as response:
             yield response
 
@@ -61,7 +61,8 @@ def test_a_key_that_is_being_renamed_is_listed_once(start_leader, count):
         for _ in range(8):
             assert len(reader.keys("k/[az]")) == 1
             assert leader("GET", "/count?prefix=k/").json()["count"] == count + 1
-            assert leader("GET", "/kv?prefix=k/", headers=LINES).body.count(b'"job"') == 1
+            for route in "kv", "reversed":
+                assert leader("GET", f"/{route}?prefix=k/", headers=LINES).body.count(b'"job"') == 1
 
 
 @pytest.mark.parametrize("count", [0, 1500])
@@ -78,9 +79,14 @@ def test_a_stream_of_large_values_keeps_to_its_range_and_limit(start_leader):
     with Client(leader.http.url, db=3) as client:
         for key in ("j", "k/1", "k/2", "k/3", "k/4", "k/5", "l"):
             client.put(key, "x" * 600_000)
-    for query, expected in ("", "12345"), ("&after=k/1", "2345"), ("&after=k/1&limit=3", "234"):
-        with stream_of(leader, "&db=3" + query) as response:
-            assert "".join(json.loads(line)["key"][2:] for line in response) == expected
+    streams = {
+        "kv": {"": "12345", "&after=k/1": "2345", "&after=k/1&limit=3": "234"},
+        "reversed": {"": "54321", "&after=k/5": "4321", "&after=k/5&limit=3": "432"},
+    }
+    for route, queries in streams.items():
+        for query, expected in queries.items():
+            with stream_of(leader, "&db=3" + query, route) as response:
+                assert "".join(json.loads(line)["key"][2:] for line in response) == expected
 
 
 def test_the_stream_of_a_forwarding_follower_outlasts_the_leader(host):

@@ -64,8 +64,9 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     )
     scan = add_subcommand(subcommands, "scan", _scan, "list keys and values in order")
     scan.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys with this prefix")
-    scan.add_argument("--after", metavar="KEY", default="", help="only keys after this one")
+    scan.add_argument("--after", metavar="KEY", default="", help="only keys that follow this one in the listing")
     scan.add_argument("--limit", metavar="N", type=int, help="at most N keys (default: all)")
+    scan.add_argument("--reverse", action="store_true", help="list from the highest key down")
     for reader in get, scan:
         reader.add_argument(
             "--read",
@@ -273,7 +274,9 @@ def _get(parsed: argparse.Namespace) -> int:
 
 def _scan(parsed: argparse.Namespace) -> int:
     with retrying_client(parsed) as client:
-        found = client.scan(parsed.prefix, after=parsed.after, limit=parsed.limit, read=parsed.read)
+        found = client.scan(
+            parsed.prefix, after=parsed.after, limit=parsed.limit, reverse=parsed.reverse, read=parsed.read
+        )
 
     def show() -> None:
         for item in found:

@@ -6,6 +6,7 @@ from operator import attrgetter
 from typing import Any
 
 from retinue.client.results import KeyValue, Listing, key_value
+from retinue.core.keyspace.sorted_keys import is_passed
 from retinue.errors import Compacted
 
 PAGE_SIZE = 1000
@@ -24,10 +25,12 @@ def outlived(last: Compacted) -> Compacted:
 
 
 class PartialListing:
-    """The keys above `after` that a scan has read so far, as of the version of its latest page."""
+    """The keys that a scan has read so far, as of the version of its latest page."""
 
-    def __init__(self, prefix: str, after: str, limit: int | None) -> None:
-        self._prefix, self._after, self._limit = prefix, after, limit
+    def __init__(self, prefix: str, after: str = "", limit: int | None = None, *, reverse: bool = False) -> None:
+        self.path = "/reversed" if reverse else "/kv"
+        """The route of the pages."""
+        self._prefix, self._after, self._limit, self._reverse = prefix, after, limit, reverse
         self._items: list[KeyValue] = []
         self._changed: dict[str, Mapping[str, Any] | None] = {}
         """The changes that `_items` still lacks."""
@@ -64,8 +67,9 @@ class PartialListing:
         items, changed = self._items, self._changed
         if changed:
             items = [item for item in items if item.key not in changed]
-            items += [key_value(item) for key, item in changed.items() if item is not None and key > self._after]
-            items.sort(key=attrgetter("key"))
+            present = (item for item in changed.values() if item is not None)
+            items += [key_value(item) for item in present if not is_passed(item["key"], self._after, self._reverse)]
+            items.sort(key=attrgetter("key"), reverse=self._reverse)
         self._items = [item for item in items if item.expires_ms is None or item.expires_ms > time_ms]
         self._changed = {}
 

@@ -103,7 +103,7 @@ RETRY_HEADER = "Retinue-Retry"
 READ_MANY_PATH = "/mget"
 """The path of the one read that is a POST, because its keys do not fit into a URL."""
 
-is_about_keys = re.compile(r"/(kv|incr|update|mget|count|records|batch|watch)\b").match
+is_about_keys = re.compile(r"/(kv|reversed|incr|update|mget|count|records|batch|watch)\b").match
 """Whether a path is that of a route for keys."""
 
 _LEADER_ERRORS = (NoQuorum, QuorumTimeout, Overloaded, DiskLowError)

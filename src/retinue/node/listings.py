@@ -4,7 +4,8 @@ A listing of one request reads a snapshot of the table, which ends with that req
 the node keeps nothing. Each request names the version of the previous page, and the node finds in its log which of the
 earlier keys have changed since. The page has their present rows too, so any node can serve the next page.
 
-A method with `db` takes and returns text keys of that database. All others work on names (`core/keyspace/names.py`).
+A method with a `Selection` takes and returns text keys, and so does `rows_of`. The others work on names
+(`core/keyspace/names.py`).
 """
 
 import asyncio
@@ -17,7 +18,8 @@ import msgspec
 
 from retinue.core.entries import Row
 from retinue.core.keyspace.names import is_internal
-from retinue.core.keyspace.table import ALL_NAMES, Ranges, TableReplaced, TableSnapshot
+from retinue.core.keyspace.sorted_keys import Ranges, is_passed
+from retinue.core.keyspace.table import TableReplaced
 from retinue.errors import Compacted
 from retinue.node.changes import StoredChanges
 from retinue.node.driver.driver import Driver
@@ -41,6 +43,16 @@ COUNTED_KEYS = 1000
 
 type Pages = Iterator[list[tuple[str, Row]]]
 """Keys with their rows, in order, in pages that may be empty. Reading them raises `TableReplaced`."""
+
+
+class Selection(msgspec.Struct, frozen=True):
+    """The keys of a listing: the text keys with `prefix` in database `db` that follow `after`, if that is not empty."""
+
+    prefix: str
+    after: str
+    db: int
+    reverse: bool = False
+    """Whether the listing goes from the highest key down, so that the keys below `after` follow it."""
 
 
 class ScanPage(msgspec.Struct, frozen=True):
@@ -108,31 +120,35 @@ class Listings:
 
     # --- page by page ---
 
-    async def scan(
-        self, prefix: str, after: str | None, limit: int, level: str | None, db: int = 0, since: int | None = None
-    ) -> ScanPage:
-        """Up to `limit` keys with `prefix` above `after`, and the changes after version `since` to those up to `after`.
+    async def scan(self, selection: Selection, limit: int, level: str | None, since: int | None = None) -> ScanPage:
+        """The first `limit` keys of a selection, and the changes after version `since` to the keys of earlier pages.
 
         Large values (`PAGE_BYTES`) and expired keys make the page shorter. Levels and errors as in `wait_for_state`.
         Raises `Compacted` if this node cannot give the changes.
         """
         await self._reads.wait_for_state(level)
         await self.sort_keys()
-        written = set[str]() if since is None else await self._written(prefix, after or "", db, since)
-        database, time_ms = self._names.databases[db], expired_until_ms(self._replica)
-        page = self.page_in(database.text_ranges(prefix), after and database.name_of_text(after), limit)
+        written = set[str]() if since is None else await self._written(selection, since)
+        database, time_ms = self._names.databases[selection.db], expired_until_ms(self._replica)
+        page = self.page_in(*self._names_of(selection), limit, reverse=selection.reverse)
         items = [(database.text_of(name) or name, row) for name, row in page.items]
-        changed = dict(zip(written, self.rows_of(written, db)[0], strict=True))
+        changed = dict(zip(written, self.rows_of(written, selection.db)[0], strict=True))
         check_changes(0, sum([len(row.value) for row in changed.values() if row is not None]), page.version)
         return ScanPage(items, page.next and (database.text_of(page.next) or page.next), page.version, time_ms, changed)
 
-    async def _written(self, prefix: str, last_key: str, db: int, since: int) -> set[str]:
-        """The keys with `prefix` up to `last_key` that the trusted versions above `since` have written.
+    def _names_of(self, selection: Selection) -> tuple[Ranges, str]:
+        """The ranges of names that a selection covers, and the name after which it begins."""
+        database = self._names.databases[selection.db]
+        return database.text_ranges(selection.prefix), selection.after and database.name_of_text(selection.after)
+
+    async def _written(self, selection: Selection, since: int) -> set[str]:
+        """The keys of the pages before a selection that the trusted versions above `since` have written.
 
         This returns without a pause after its last read, so the result holds for the table as the caller finds it.
         """
         await self._reads.wait_until_trusted(since)
         log, keys = self._replica.log, set[str]()
+        prefix, after, db, reverse = msgspec.structs.astuple(selection)
         since, seen_bytes = self._changes.position_in_history(prefix, since), log.written_bytes
         while since < log.trusted:
             await self._driver.until_stored()
@@ -142,7 +158,7 @@ class Listings:
             entries = self._changes.read(since, log.trusted, max_bytes)
             text_of = self._names.databases[db].text_of
             written = (text_of(name) for entry in entries for name in entry.contents())
-            keys.update([key for key in written if key and key <= last_key and key.startswith(prefix)])
+            keys.update([key for key in written if key and key.startswith(prefix) and is_passed(key, after, reverse)])
             check_changes(len(keys), 0, log.trusted)
             if (since := entries[-1].version) < log.trusted:
                 await asyncio.sleep(0)
@@ -154,13 +170,15 @@ class Listings:
         names = map(self._names.databases[db].name_of_text, keys)
         return [alive(replica, name, replica.log.rows.find(name), at_ms) for name in names], replica.log.trusted
 
-    def page_in(self, ranges: Ranges, after: str | None, limit: int, limit_bytes: float = PAGE_BYTES) -> ScanPage:
-        """One page of the trusted names in ranges of a `Database`, above `after`. Call `sort_keys` first."""
+    def page_in(
+        self, ranges: Ranges, after: str | None, limit: int, limit_bytes: float = PAGE_BYTES, *, reverse: bool = False
+    ) -> ScanPage:
+        """One page of the trusted names in ranges of a `Database` that follow `after`. Call `sort_keys` first."""
         items: list[tuple[str, Row]] = []
         size_bytes = expired = 0
         replica, at_ms = self._replica, now_ms()
         rows, version = replica.log.rows, replica.log.trusted
-        for name in rows.keys_in(ranges, after):
+        for name in rows.keys_in(ranges, after, reverse=reverse):
             row = rows.find(name)
             assert row is not None, "the index has only the table's keys"
             if row.expires_ms and alive(replica, name, row, at_ms) is None:
@@ -176,14 +194,14 @@ class Listings:
 
     # --- from a snapshot ---
 
-    async def stream(self, prefix: str, after: str | None, db: int) -> tuple[Pages, int]:
-        """The trusted keys with `prefix` above `after`, as they are at the end of this call, and their version.
+    async def stream(self, selection: Selection) -> tuple[Pages, int]:
+        """The trusted keys of a selection, as they are at the end of this call, and their version.
 
         Call `wait_for_state` first. Raises `Overloaded` if too many snapshots stay open.
         """
         await self.sort_keys()
         await self._reads.wait_for_snapshot(self.sort_keys, MAX_SNAPSHOTS - 1)  # One is left for a backup.
-        listing = self._trusted(prefix, after, db)
+        listing = self._trusted(selection)
         await self._driver.synced()
         return listing
 
@@ -204,22 +222,21 @@ class Listings:
     def _count(self, prefix: str, db: int) -> Generator[Pause, None, tuple[int, int]]:
         while not self._replica.log.rows.is_sorted:
             yield from self._replica.log.rows.sort()
-        (pages, version), total = self._trusted(prefix, None, db), 0
+        (pages, version), total = self._trusted(Selection(prefix, "", db)), 0
         for page in pages:
             total += len(page)
             yield None
         return total, version
 
-    def _trusted(self, prefix: str, after: str | None, db: int) -> tuple[Pages, int]:
-        log, database = self._replica.log, self._names.databases[db]
-        ranges, after_name = database.text_ranges(prefix), database.name_of_text(after) if after else ""
-        return self._pages(log.rows.snapshot(), database.text_of, ranges, after_name), log.trusted
+    def _trusted(self, selection: Selection) -> tuple[Pages, int]:
+        log, text_of = self._replica.log, self._names.databases[selection.db].text_of
+        pages = log.rows.snapshot().sorted_pages(*self._names_of(selection), reverse=selection.reverse)
+        return self._live(pages, text_of), log.trusted
 
     def committed(self, ranges: Ranges) -> Pages:
         """The names in ranges of a `Database` that are known to be committed now. The table must be sorted."""
-        return self._pages(
-            self._replica.all_rows(local=False), lambda name: None if is_internal(name) else name, ranges
-        )
+        pages = self._replica.all_rows(local=False).sorted_pages(ranges)
+        return self._live(pages, lambda name: None if is_internal(name) else name)
 
     async def dump(self, db: int | None = 0) -> Pages:
         """All keys: the committed state on the leader, else the newest rows. If `db` is `None`, the names of all keys.
@@ -233,9 +250,7 @@ class Listings:
             self._reads.refuse_unrecovered()
         hidden, key_of = self._replica.log.hidden_names(), str if db is None else self._names.databases[db].text_of
         snapshot = self._replica.all_rows(local=not self._cluster.leads)
-        return self._pages(snapshot, lambda name: None if name in hidden else key_of(name), ALL_NAMES)
+        return self._live(snapshot.sorted_pages(), lambda name: None if name in hidden else key_of(name))
 
-    def _pages(
-        self, snapshot: TableSnapshot, key_of: Callable[[str], str | None], ranges: Ranges, after: str = ""
-    ) -> Pages:
-        return map(partial(_shown, key_of, alive_now(self._replica)), snapshot.sorted_pages(ranges, after))
+    def _live(self, pages: Pages, key_of: Callable[[str], str | None]) -> Pages:
+        return map(partial(_shown, key_of, alive_now(self._replica)), pages)

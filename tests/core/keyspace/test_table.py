@@ -104,8 +104,17 @@ def test_loaded_rows_equal_written_ones():
     assert max(map(len, loaded.key_pages())) < 50
 
 
+@pytest.mark.parametrize("ranges", [[("", None)], [("k1", "k2"), ("k3", "k3"), ("k70", None)], [("l", "m")]])
+@pytest.mark.parametrize("after", [None, "", "a", "k1", "k1500", "k2", "k55x", "z"])
+def test_keys_in_reverse_are_those_below_the_start(ranges, after):
+    table = filled(3000)
+    below = [key for key in table.keys_in(ranges) if not after or key < after]
+    assert list(table.keys_in(ranges, after, reverse=True)) == below[::-1]
+
+
+@pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("count", [100, SMALL_KEYS - 50, LARGE], ids=["small", "split meanwhile", "large"])
-def test_a_snapshot_is_read_while_the_table_changes(count):
+def test_a_snapshot_is_read_while_the_table_changes(count, reverse):
     table, rng = filled(count), random.Random(1)
     expected, drained, snapshot = sorted(table.items()), table.snapshot(), table.snapshot()
     unordered, ordered = [], []
@@ -114,11 +123,11 @@ def test_a_snapshot_is_read_while_the_table_changes(count):
         if number % 50 == 0:
             churn(table, rng, count)
             write(table, {f"new{number}": "new"})
-    for page in snapshot.sorted_pages():
+    for page in snapshot.sorted_pages(reverse=reverse):
         assert len(page) <= PAGE_KEYS
         ordered += page
         churn(table, rng, count)
-    assert sorted(unordered) == ordered == expected
+    assert sorted(unordered) == ordered[:: -1 if reverse else 1] == expected
     write(table, dict.fromkeys(table))
     assert not any(drained._old.values())
     assert not any(any(old.values()) for old in snapshot._old.values())

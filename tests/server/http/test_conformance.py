@@ -105,6 +105,7 @@ def use_keys(nodes, send):
     send("POST /update/{key}", {"value": 3}, tail="a")
     send("POST /mget", {"keys": ["a", "hash", "absent"]})
     send("GET /count")
+    send("GET /reversed")
     send("DELETE /kv", query="?prefix=a")
     send("POST /records", {"records": [value]})
     assert send("POST /set", value, node=1).status == 403

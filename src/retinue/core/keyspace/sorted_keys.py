@@ -6,12 +6,20 @@ lists, one collection would touch every key.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain, takewhile
 from typing import Any
 
 CHUNK = 256
 """The size of both halves when a chunk is split."""
+
+type Ranges = Sequence[tuple[str, str | None]]
+"""Ranges of names, in order. Each is its first name and the name after it, or `None` for no end."""
+
+
+def is_passed(key: str, after: str, reverse: bool) -> bool:
+    """Whether a listing that has come to the key `after` has passed `key`. An empty `after` is its beginning."""
+    return "" < after <= key if reverse else key <= after
 
 
 def shrink(mapping: dict[str, Any]) -> None:
@@ -55,8 +63,11 @@ class SortedKeys:
         """The keys with `prefix` above `after`, in order. The index must not change while they are read."""
         return takewhile(lambda key: key.startswith(prefix), self.within([(prefix, None)], after))
 
-    def within(self, ranges: Iterable[tuple[str, str | None]], after: str | None) -> Iterator[str]:
-        """The keys above `after` in these ranges, each of which is its first key and the one after it, or `None`."""
+    def within(self, ranges: Ranges, after: str | None, *, reverse: bool = False) -> Iterator[str]:
+        """The keys in these ranges that follow `after`, in order, or with `reverse` from the highest down."""
+        return self._descending(ranges, after) if reverse else self._ascending(ranges, after)
+
+    def _ascending(self, ranges: Ranges, after: str | None) -> Iterator[str]:
         for first, end in ranges:
             keys = chain.from_iterable(self._sorted_from(first if after is None else max(first, after + "\0")))
             yield from keys if end is None else takewhile(end.__gt__, keys)
@@ -65,6 +76,16 @@ class SortedKeys:
         for index in range(bisect_right(self._starts, start) - 1, len(self._chunks)):
             keys = sorted(self._chunks[index])
             yield keys[bisect_left(keys, start) :]
+
+    def _descending(self, ranges: Ranges, after: str | None) -> Iterator[str]:
+        for first, end in reversed(ranges):
+            keys = chain.from_iterable(self._sorted_below(min(filter(None, (end, after)), default=None)))
+            yield from takewhile(first.__le__, keys)
+
+    def _sorted_below(self, end: str | None) -> Iterator[Iterator[str]]:
+        for index in reversed(range(len(self._chunks) if end is None else bisect_left(self._starts, end))):
+            keys = sorted(self._chunks[index])
+            yield reversed(keys if end is None else keys[: bisect_left(keys, end)])
 
     def release(self) -> Iterator[None]:
         """A task that frees the keys, one chunk in each slice. The index is unusable afterwards."""

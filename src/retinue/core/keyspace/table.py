@@ -16,7 +16,7 @@ import struct
 import weakref
 from abc import abstractmethod
 from bisect import bisect_left, bisect_right
-from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from itertools import chain, filterfalse, islice
 from typing import Any
 
@@ -35,7 +35,7 @@ from retinue.core.keyspace.names import (
     Database,
     is_internal,
 )
-from retinue.core.keyspace.sorted_keys import SortedKeys, shrink
+from retinue.core.keyspace.sorted_keys import Ranges, SortedKeys, is_passed, shrink
 from retinue.core.keyspace.ttl_index import TtlIndex
 
 PLACE_BITS = 32
@@ -75,9 +75,6 @@ _PACKED_BYTES = 256  # Each read copies a packed value, even to check that it ex
 _OVERWRITE_MIN_KEYS = 6  # With fewer keys, `_overwrite` gains less than its exception may cost.
 
 _Stored = Row | bytes
-
-type Ranges = Sequence[tuple[str, str | None]]
-"""Ranges of names, in order. Each is its first name and the name after it, or `None` for no end."""
 
 ALL_NAMES: Ranges = [("", None)]
 
@@ -278,9 +275,9 @@ class Table(_Rows):
         assert self._order is not None
         return self._order
 
-    def keys_in(self, ranges: Ranges, after: str | None = None) -> Iterator[str]:
-        """The names in the ranges of a `Database` that are above `after`, in order. Internal names are left out."""
-        return filterfalse(is_internal, self.order.within(ranges, after))
+    def keys_in(self, ranges: Ranges, after: str | None = None, *, reverse: bool = False) -> Iterator[str]:
+        """The names in the ranges of a `Database` that follow `after`, in order or in reverse, but no internal ones."""
+        return filterfalse(is_internal, self.order.within(ranges, after, reverse=reverse))
 
     def keys_of(self, database: Database, prefix: bytes = b"") -> Iterator[str]:
         """The names of a database's keys: at least those of the keys with `prefix`, and possibly others.
@@ -527,6 +524,7 @@ class TableSnapshot(_Rows):
         self._drained_shards = 0
         self._after = ""
         """The last key that `sorted_pages` has passed."""
+        self._reverse = False
 
     def preserve(self, key: str, *, is_deleted: bool) -> None:
         """Save the table's present row of `key` in this snapshot, before the table overwrites or deletes it.
@@ -534,7 +532,7 @@ class TableSnapshot(_Rows):
         The table must have been split into shards.
         """
         shard = place_of(key) >> _SHIFT
-        if shard < self._drained_shards or key <= self._after:
+        if shard < self._drained_shards or is_passed(key, self._after, self._reverse):
             return
         old = self._old.setdefault(shard, {})
         if key not in old:
@@ -589,16 +587,20 @@ class TableSnapshot(_Rows):
             self._drained_shards = shard + 1
             self._old.pop(shard, None)
 
-    def sorted_pages(self, ranges: Ranges = ALL_NAMES, after: str = "") -> Iterator[list[tuple[str, Row]]]:
-        """The rows in these ranges above `after`, by key, in pages that may be empty. Raises `TableReplaced`.
+    def sorted_pages(
+        self, ranges: Ranges = ALL_NAMES, after: str = "", *, reverse: bool = False
+    ) -> Iterator[list[tuple[str, Row]]]:
+        """The rows in these ranges that follow `after`, by key or in reverse, in pages that may be empty.
 
-        The table may change between pages.
+        The table may change between pages. Raises `TableReplaced`.
         """
-        self._after = after
+        self._after, self._reverse = after, reverse
         while True:
             self._check()
-            sources = self._table.order.within(ranges, self._after), self._deleted.within(ranges, self._after)
-            keys = sorted({key for source in sources for key in islice(source, PAGE_KEYS)})[:PAGE_KEYS]
+            sources = [
+                index.within(ranges, self._after, reverse=reverse) for index in (self._table.order, self._deleted)
+            ]
+            keys = sorted({key for source in sources for key in islice(source, PAGE_KEYS)}, reverse=reverse)[:PAGE_KEYS]
             if not keys:
                 return
             page = [(key, row) for key, row in zip(keys, map(self.find, keys), strict=True) if row is not None]

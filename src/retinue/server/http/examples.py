@@ -50,6 +50,7 @@ GROUPS = (
                 body={"writes": [{"key": "example/a", "value": 1}, {"key": "example/b", "value": {"sizes": [2, 3]}}]}
             ),
             "GET /kv": Example({"prefix": "example/", "limit": 10}),
+            "GET /reversed": Example({"prefix": "example/", "limit": 10}),
             "POST /mget": Example(body={"keys": ["example/a", "example/b"]}),
             "POST /incr/{key}": Example({"key": "example/a", "by": 5}),
             "POST /update/{key}": Example({"key": "example/a"}, {"value": 7}, "Add the header `If-Match`."),

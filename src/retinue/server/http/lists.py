@@ -1,4 +1,8 @@
-"""The list route: keys and values in key order, as one page or as a stream of lines."""
+"""The list routes: keys and values in key order or in reverse, as one page or as a stream of lines.
+
+The reverse order has a route of its own, because a node ignores a parameter that it does not know. So a node that lacks
+this order responds with an error, also through a follower that forwards.
+"""
 
 import asyncio
 import logging
@@ -13,7 +17,7 @@ from starlette.responses import Response
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.keyspace.table import TableReplaced
 from retinue.errors import BadRequest
-from retinue.node.listings import Pages, next_page
+from retinue.node.listings import Pages, Selection, next_page
 from retinue.server.http.collections import count_of, type_of
 from retinue.server.http.keys import VARY, default_level, session_of
 from retinue.server.http.responses import LINES, JsonResponse, encode_json, streamed
@@ -38,11 +42,21 @@ class _ForwardedPage(msgspec.Struct):
 
 async def list_keys(request: NodeRequest) -> Response:
     """List keys and values in key order: one page, or all of them as newline-delimited JSON."""
+    return await _list(request, reverse=False)
+
+
+async def list_reversed(request: NodeRequest) -> Response:
+    """List keys and values as `GET /kv` does, but from the highest key down."""
+    return await _list(request, reverse=True)
+
+
+async def _list(request: NodeRequest, *, reverse: bool) -> Response:
     query = request.query(ListQuery)
+    selection = Selection(query.get("prefix", ""), query.get("after", ""), request.db, reverse)
     if request.prefers(LINES):
-        response = await _stream(request, query)
+        response = await _stream(request, selection, query)
     else:
-        response = JsonResponse(await _page(request, {"limit": PAGE_DEFAULT} | query))
+        response = JsonResponse(await _page(request, selection, {"limit": PAGE_DEFAULT} | query))
     response.raw_headers.append(VARY)
     return response
 
@@ -60,10 +74,9 @@ async def join_session(request: NodeRequest, query: dict[str, Any]) -> str | Non
     return level
 
 
-async def _page(request: NodeRequest, query: dict[str, Any]) -> PageAnswer:
-    level = await join_session(request, query)
-    prefix, after, since = query.get("prefix", ""), query.get("after"), query.get("since")
-    page = await request.node.listings.scan(prefix, after, query["limit"], level, request.db, since)
+async def _page(request: NodeRequest, selection: Selection, query: dict[str, Any]) -> PageAnswer:
+    level, since = await join_session(request, query), query.get("since")
+    page = await request.node.listings.scan(selection, query["limit"], level, since)
     answer = PageAnswer([item_of(key, row) for key, row in page.items], page.next, page.version)
     if since is not None:
         answer.time_ms = page.time_ms
@@ -79,7 +92,7 @@ def item_of(key: str, row: Row) -> ItemAnswer:
     return ItemAnswer(key, value, row.version, encoding, row.expires_ms or UNSET)
 
 
-async def _stream(request: NodeRequest, query: dict[str, Any]) -> Response:
+async def _stream(request: NodeRequest, selection: Selection, query: dict[str, Any]) -> Response:
     """Stream one item per line, all as of the version in the header `Retinue-Version`.
 
     Most listings end with their first page. For a longer one, that page only settles the read level: the stream comes
@@ -88,21 +101,21 @@ async def _stream(request: NodeRequest, query: dict[str, Any]) -> Response:
     if "since" in query:
         raise BadRequest("A stream of lines has no earlier pages: omit since, or ask for application/json.")
     node, limit = request.node, query.get("limit")
-    first = await _first_page(request, {"limit": PAGE_LIMIT} | query)
+    first = await _first_page(request, selection, {"limit": PAGE_LIMIT} | query)
     if first.next is None or len(first.items) == limit:
         response, version = Response(_lines(first.items), media_type=LINES), first.version
     else:
         await node.wait_until_trusted(first.version)
-        pages, version = await node.listings.stream(query.get("prefix", ""), query.get("after"), request.db)
+        pages, version = await node.listings.stream(selection)
         response = await streamed(request, _chunks(request, pages, limit or sys.maxsize), LINES)
     response.raw_headers.append((b"retinue-version", b"%d" % version))
     return response
 
 
-async def _first_page(request: NodeRequest, query: dict[str, Any]) -> PageAnswer | _ForwardedPage:
+async def _first_page(request: NodeRequest, selection: Selection, query: dict[str, Any]) -> PageAnswer | _ForwardedPage:
     """Read the first page of a streamed listing: from this node, or from the leader if this node forwards."""
     if (forwarder := request.app.forwarder) is None or not forwarder.takes_read(request):
-        return await _page(request, query)
+        return await _page(request, selection, query)
     received = await forwarder.read(request, "GET", query)
     return msgspec.json.decode(received.checked().body, type=_ForwardedPage)
 

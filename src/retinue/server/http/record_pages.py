@@ -17,7 +17,7 @@ from msgspec import UNSET, Meta, Struct
 from retinue.client.exchange import JSON_LINES
 from retinue.core.entries import ROW_BYTES, Row
 from retinue.errors import RetinueError
-from retinue.node.listings import CHANGED_KEYS, PAGE_BYTES, ScanPage, check_changes
+from retinue.node.listings import CHANGED_KEYS, PAGE_BYTES, ScanPage, Selection, check_changes
 from retinue.node.status.previews import key_text
 from retinue.plumbing.settings import KEY_LIMIT_BYTES
 from retinue.server.http.collections import type_of
@@ -82,7 +82,7 @@ class _RecordPages:
 
     async def scan(self, after: str, since: int | None) -> ScanPage:
         """Read the keys above `after`, and the changes after version `since` to the earlier ones."""
-        return await self._node.listings.scan(self._prefix, after or None, PAGE_LIMIT, "committed", self._db, since)
+        return await self._node.listings.scan(Selection(self._prefix, after, self._db), PAGE_LIMIT, "committed", since)
 
     def page_of(self, scanned: ScanPage) -> tuple[RecordPage, int]:
         """The page with the first `PAGE_BYTES` of a scan that has just ended, without its changes, and their size."""

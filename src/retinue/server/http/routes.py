@@ -98,7 +98,7 @@ class HttpRoute:
 
 
 _COMPATIBILITY = " (compatibility route)"
-_LISTINGS = ("/kv", "/count", "/mget", "/records", "/all", "/dump", "/data")
+_LISTINGS = ("/kv", "/reversed", "/count", "/mget", "/records", "/all", "/dump", "/data")
 _BODY_ERRORS = (408, 413, 415, 422)
 _WRITE_ERRORS = (*_BODY_ERRORS, 412, 504)
 _READ_ERRORS = (404, 409, 422)
@@ -165,6 +165,7 @@ ROUTES: tuple[HttpRoute, ...] = (
     ),
     _write("POST", "/update/{key}", updates.update, Annotated[schemas.ValueBody, schemas.IS_VALUE], one_key=True),
     _read("/kv", lists.list_keys, schemas.PageAnswer, query=schemas.ListQuery, errors=(410,)),
+    _read("/reversed", lists.list_reversed, schemas.PageAnswer, query=schemas.ListQuery, errors=(410,)),
     _read("/count", many.count, schemas.CountAnswer, query=schemas.CountQuery),
     HttpRoute(
         "POST",

@@ -47,7 +47,7 @@ PreviousVersion = Annotated[
 PageTime = Annotated[
     int, Meta(ge=0, description="A key of an earlier page is absent if its `expires_ms` is not above this timestamp.")
 ]
-IS_CHANGES = Meta(description="The keys up to `after` that were written after `since`; null if a key is now absent.")
+IS_CHANGES = Meta(description="The keys of earlier pages that were written after `since`; null if now absent.")
 Duration = Annotated[float, Meta(ge=0)]
 NodeRole = Literal["leader", "follower"]
 Encoding = Literal["base64"] | None
