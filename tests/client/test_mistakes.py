@@ -19,7 +19,7 @@ PROGRAM = """
 from dataclasses import dataclass
 from typing import Any, assert_type
 
-from retinue import AsyncClient, Client, KeyValue, LocalCluster, WriteReceipt
+from retinue import AsyncClient, Client, KeyChange, KeyValue, Listing, LocalCluster, WriteReceipt
 
 
 @dataclass
@@ -46,6 +46,14 @@ async def use(client: Client, other: AsyncClient, cluster: LocalCluster) -> None
     await other.update("k", lambda names: [*(names or []), "ada"])
     assert_type(client.delete("k"), WriteReceipt)
     assert_type(client.delete("k", missing_ok=True), WriteReceipt | None)
+    assert_type(client.scan(), Listing[Any])
+    assert_type(list(client.scan(type=Session)), list[KeyValue[Session]])
+    assert_type((await other.scan(reverse=True, type=list[int])).items, list[KeyValue[list[int]]])
+    assert_type(next(client.watch()).value, Any)
+    assert_type(await anext(other.watch()), KeyChange[Any])
+    assert_type(next(client.watch(type=Session)), KeyChange[Session | None])
+    assert_type((await anext(other.watch(type=Session))).value, Session | None)
+    next(client.watch(type=Session)).value.user  # wrong
     client.get("k", read="strnog")  # wrong
     await other.scan(read="strnog")  # wrong
     Client(read="strnog")  # wrong

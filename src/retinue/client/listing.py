@@ -3,11 +3,12 @@
 import math
 from collections.abc import Mapping
 from operator import attrgetter
-from typing import Any
+from typing import Any, cast
 
 from retinue.client.results import KeyValue, Listing, key_value
+from retinue.client.values import typed
 from retinue.core.keyspace.sorted_keys import is_passed
-from retinue.errors import Compacted
+from retinue.errors import Compacted, WrongType
 
 PAGE_SIZE = 1000
 
@@ -22,6 +23,17 @@ def outlived(last: Compacted) -> Compacted:
         "a narrower prefix, pause the writers, or take a backup.",
         **last.fields,
     )
+
+
+def typed_item[Item: KeyValue](item: Item, value_type: Any) -> Item:
+    """A key of a scan or a watch with a value of `value_type`. Raises `WrongType`, also for a collection."""
+    if item.type != "string":
+        raise WrongType(
+            f"Key {item.key!r} is a {item.type}, whose elements a scan or a watch does not give: leave out `type`, and "
+            "read the key with `get`.",
+            key=item.key,
+        )
+    return cast("Item", typed(item, value_type))
 
 
 class PartialListing:

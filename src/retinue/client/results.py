@@ -37,17 +37,17 @@ class KeyValue[V = Any]:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Listing:
+class Listing[V = Any]:
     """The result of `scan`. Iterate over it for the keys, in order."""
 
-    items: list[KeyValue]
+    items: list[KeyValue[V]]
     """The keys with their values, in order."""
     next: str | None
     """Pass it as `after` to continue; `None` after the last key."""
     version: int
     """The version whose state all these keys show. A watch from it misses no change."""
 
-    def __iter__(self) -> Iterator[KeyValue]:
+    def __iter__(self) -> Iterator[KeyValue[V]]:
         return iter(self.items)
 
     def __len__(self) -> int:
