@@ -92,7 +92,7 @@ def test_the_memory_is_bounded_and_loses_no_doubt(monkeypatch):
 @pytest.mark.parametrize("given_id", ["", "purge"])
 @pytest.mark.parametrize("deleted", [0, 1000])
 def test_a_partial_delete_has_the_id_of_the_call_and_its_repeat_the_same_pages(given_id, deleted):
-    client, page = router(), RECEIPT | {"writes": deleted, "more": True}
+    client, page = router(), RECEIPT | {"writes": deleted, "more": True, "covers_binary": True}
     error, first = play(client.delete_prefix("k", given_id), [page, NO_QUORUM])
     assert isinstance(outcome(client, error.request_id, DOWN, kind="delete_prefix"), QuorumTimeout)
     _, repeat = play(client.delete_prefix("k", error.request_id), [page, page | {"more": False}])

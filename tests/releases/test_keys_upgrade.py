@@ -2,10 +2,11 @@
 
 import pytest
 
-from retinue import Client
+from retinue import Client, cli
 from retinue.client.blocking import call
 from retinue.errors import NotFound
 from tests.releases.recorded import previous_cluster
+from tests.releases.workload import connect
 from tests.system.cluster.verification import wait_for_agreement
 from tests.waiting import wait_until
 
@@ -47,3 +48,20 @@ def test_an_old_node_on_the_way_of_any_page_fails_a_reverse_listing(cluster):
 
         with pytest.raises(NotFound, match="upgrade all nodes"):
             client._run(client._router.scan(reverse=True), send)
+
+
+@pytest.mark.timeout(180)
+def test_a_delete_by_prefix_fails_until_a_new_leader_has_removed_the_binary_keys(cluster, capsys):
+    def delete(prefix, name):
+        return cli.main(["delete", "--prefix", prefix, "--yes", "--db", "1", "--url", cluster.url(name)])
+
+    with connect(cluster.ports[0]) as redis:
+        redis.execute_command("SELECT", 1)
+        redis.mset({"a/1": 1, "b/1": 1, b"b/\xff": 1})
+    wait_until(lambda: all(call(cluster.url(name), "GET", "/count").status == 200 for name in cluster.names))
+    assert delete("a/", "leader") == 0
+    for name in cluster.names:
+        assert delete("b/", name) == 1
+        assert "upgrade all nodes, and delete the rest with a new call. Key 'b/\\xff'" in capsys.readouterr().err
+    cluster.request("follower1", "POST", "/promote", {}, timeout_s=30).checked()
+    assert (delete("b/", "follower2"), capsys.readouterr().out) == (0, "deleted 1 key\n")

@@ -40,6 +40,8 @@ class Export:
         database.executescript(_SCHEMA)
         self.left_out: dict[str, str] = {}
         """The sentences on the keys that no record can hold: by key, or by themselves if the key is no text."""
+        self.other_databases: list[int] = []
+        """The other databases that have keys with the prefix."""
         self.version: int | None = None
         """The version that the records show; `None` if that is not known."""
         self._time_ms = 0
@@ -50,6 +52,7 @@ class Export:
         for page in client.pages(prefix):
             self._add(after, page)
             self.version, self._time_ms = None if client.may_mix_versions else page.version, page.time_ms
+            self.other_databases = page.other_databases
             after, count = page.next or "", count + len(page.records)
             if progress is not None:
                 progress(count, None)

@@ -224,9 +224,9 @@ def _delete_prefix(parsed: argparse.Namespace) -> int:
     prefix = arguments.deleted_prefix(parsed.prefix)
     with _repeatable(parsed.id), retrying_client(parsed) as client:
         count = _count(client, prefix)
-        if count == 0:
-            return _show_deleted(parsed, 0)
         output.note(f"The prefix {prefix!r} has {_keys(count)} in database {parsed.db}.")
+        if count == 0 and not parsed.yes:
+            return _show_deleted(parsed, 0)
         output.confirm(f"Delete {_keys(count)}?", yes=parsed.yes)
         with spinner("deleting"):
             deleted = client.delete_prefix(prefix, request_id=parsed.id)
@@ -282,8 +282,10 @@ def _scan(parsed: argparse.Namespace) -> int:
         for item in found:
             output.print_line(_format_item(item))
         if sys.stderr.isatty():  # A script gets the version with --json.
-            output.note(f"The listing shows version {found.version}.")
+            output.note(f"The listing shows database {parsed.db} at version {found.version}.")
 
+    if found.left_out:
+        output.warn(" ".join(["The listing leaves out keys that only Redis clients can read.", *found.left_out]))
     items = [item.answer for item in found]
     return output.result(parsed, {"items": items, "next": found.next, "version": found.version}, show)
 

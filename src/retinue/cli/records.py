@@ -56,10 +56,22 @@ def _export(parsed: argparse.Namespace) -> int:
         output.warn(sentence)
     if export.version is not None:
         output.note(f"The export shows version {export.version}.")
+    if export.other_databases:
+        output.warn(_other_databases(export.other_databases, parsed.db))
     if export.left_out:
         _mark_incomplete(sink, PARTIAL_EXPORT)
         raise RetinueError("The export lacks the keys above, and has all others. `retinue backup` saves every key.")
     return EXIT_DONE
+
+
+def _other_databases(numbers: list[int], db: int) -> str:
+    """The sentence on the databases that an export of database `db` has left out."""
+    *first, last = map(str, numbers)
+    others = f"databases {', '.join(first)} and {last}" if first else f"database {last}"
+    return (
+        f"The export has only database {db}, and leaves out the keys of {others}: export and load each database with "
+        "its own --db, or save all of them with `retinue backup`."
+    )
 
 
 def _mark_incomplete(sink: IO[bytes], reason: str) -> None:

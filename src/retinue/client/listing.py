@@ -48,6 +48,7 @@ class PartialListing:
         """The changes that `_items` still lacks."""
         self._next: str | None = after
         self._version: int | None = None
+        self._left_out: list[str] = []
 
     @property
     def _missing(self) -> float:
@@ -67,7 +68,7 @@ class PartialListing:
         """Add the next page, with its changes to the earlier ones."""
         self._items += map(key_value, page.get("items", ()))
         self._changed |= page.get("changed", {})
-        self._next = page.get("next")
+        self._next, self._left_out = page.get("next"), page.get("left_out", self._left_out)
         # A node of release 0.34 sends no changes. The version then stays, so that a watch from it misses none.
         if self._version is None or "changed" in page:
             self._version = page["version"]
@@ -88,7 +89,6 @@ class PartialListing:
     def result(self) -> Listing:
         """The complete listing. New keys in earlier pages may have pushed its last keys beyond the limit."""
         assert self._version is not None, "a listing has a page"
-        if self._missing >= 0:
-            return Listing(items=self._items, next=self._next, version=self._version)
         items = self._items[: self._limit]
-        return Listing(items=items, next=items[-1].key, version=self._version)
+        following = self._next if self._missing >= 0 else items[-1].key
+        return Listing(items=items, next=following, version=self._version, left_out=self._left_out)

@@ -33,6 +33,7 @@ class RecordsResponse(msgspec.Struct):
     left_out: list[str]
     next: str | None
     too_large: list[str] = []
+    other_databases: list[int] = []
     version: int | None = None
     time_ms: int = 0
     changed: dict[str, msgspec.Raw] | None = None

@@ -46,6 +46,8 @@ class Listing[V = Any]:
     """Pass it as `after` to continue; `None` after the last key."""
     version: int
     """The version whose state all these keys show. A watch from it misses no change."""
+    left_out: list[str] = field(default_factory=list)
+    """Sentences that name the binary and long keys with the prefix, which only Redis clients can read."""
 
     def __iter__(self) -> Iterator[KeyValue[V]]:
         return iter(self.items)

@@ -165,22 +165,33 @@ class Writing(Retries):
         """Delete the keys with a prefix, page by page, and return their number."""
         prefix, given_id = arguments.deleted_prefix(prefix), arguments.idempotency_key(request_id)
         call_id, deleted, page, has_more = given_id or automatic_id(), 0, 0, True
-        while has_more:
-            write = _Write("DELETE", "/kv", None, None, {}, {"prefix": prefix})
-            try:
+        try:
+            while has_more:
+                write = _Write("DELETE", "/kv", None, None, {}, {"prefix": prefix})
                 receipt = yield from self._write(write, request_id=_page_id(call_id, page), is_own=not given_id)
-            except RetinueError as error:
-                reraise_interruption(error)
-                if page == 0:
-                    raise
-                self.doubts.add(call_id)
-                raise QuorumTimeout(
-                    f"Only a part of the keys that begin with {prefix!r} is deleted, at least {deleted}: repeat the "
-                    f"call. {error.detail}",
-                    request_id=call_id,
-                ) from error
-            deleted, page, has_more = deleted + receipt.answer["writes"], page + 1, receipt.answer["more"]
+                deleted, page, has_more = deleted + receipt.answer["writes"], page + 1, receipt.answer["more"]
+            # A leader of release 0.34 deletes only text keys, but its export names the others.
+            spared = [] if "covers_binary" in receipt.answer else (yield from self._left_out_of_export(prefix))
+        except RetinueError as error:
+            reraise_interruption(error)
+            if page == 0:
+                raise
+            self.doubts.add(call_id)
+            raise QuorumTimeout(
+                f"Only a part of the keys that begin with {prefix!r} is deleted, at least {deleted}: repeat the call. "
+                f"{error.detail}",
+                request_id=call_id,
+            ) from error
+        if spared:
+            raise RetinueError(
+                f"Only the text keys that begin with {prefix!r} are deleted, because the leader runs an older release: "
+                f"upgrade all nodes, and delete the rest with a new call. {spared[0]}"
+            )
         return deleted
+
+    def _left_out_of_export(self, prefix: str) -> Flow[list[str]]:
+        response = yield from self.send_with_retries("GET", "/records" + query_of({"prefix": prefix}), at_leader=True)
+        return list(response.json_object["left_out"])
 
     # --- sending ---
 

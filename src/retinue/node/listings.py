@@ -102,6 +102,10 @@ def _shown(
     return page
 
 
+def _unless_internal(name: str) -> str | None:
+    return None if is_internal(name) else name
+
+
 class Listings:
     """The listings of one node."""
 
@@ -201,15 +205,17 @@ class Listings:
         """
         await self.sort_keys()
         await self._reads.wait_for_snapshot(self.sort_keys, MAX_SNAPSHOTS - 1)  # One is left for a backup.
-        listing = self._trusted(selection)
+        log, text_of = self._replica.log, self._names.databases[selection.db].text_of
+        pages = log.rows.snapshot().sorted_pages(*self._names_of(selection), reverse=selection.reverse)
+        listing = self._live(pages, text_of), log.trusted
         await self._driver.synced()
         return listing
 
     async def count(self, prefix: str, db: int) -> tuple[int, int]:
-        """The number of trusted keys with `prefix`, and the version that has them. Call `wait_for_state` first."""
+        """The number of trusted keys with `prefix`, text or binary, and their version. Call `wait_for_state` first."""
         while True:
             await self.sort_keys()
-            page = self.page_in(self._names.databases[db].text_ranges(prefix), None, COUNTED_KEYS, math.inf)
+            page = self.page_in(self._names.databases[db].ranges(prefix.encode()), None, COUNTED_KEYS, math.inf)
             if page.next is None:
                 return len(page.items), page.version
             try:
@@ -222,21 +228,16 @@ class Listings:
     def _count(self, prefix: str, db: int) -> Generator[Pause, None, tuple[int, int]]:
         while not self._replica.log.rows.is_sorted:
             yield from self._replica.log.rows.sort()
-        (pages, version), total = self._trusted(Selection(prefix, "", db)), 0
-        for page in pages:
+        log, ranges = self._replica.log, self._names.databases[db].ranges(prefix.encode())
+        version, total = log.trusted, 0
+        for page in self._live(log.rows.snapshot().sorted_pages(ranges), _unless_internal):
             total += len(page)
             yield None
         return total, version
 
-    def _trusted(self, selection: Selection) -> tuple[Pages, int]:
-        log, text_of = self._replica.log, self._names.databases[selection.db].text_of
-        pages = log.rows.snapshot().sorted_pages(*self._names_of(selection), reverse=selection.reverse)
-        return self._live(pages, text_of), log.trusted
-
     def committed(self, ranges: Ranges) -> Pages:
         """The names in ranges of a `Database` that are known to be committed now. The table must be sorted."""
-        pages = self._replica.all_rows(local=False).sorted_pages(ranges)
-        return self._live(pages, lambda name: None if is_internal(name) else name)
+        return self._live(self._replica.all_rows(local=False).sorted_pages(ranges), _unless_internal)
 
     async def dump(self, db: int | None = 0) -> Pages:
         """All keys: the committed state on the leader, else the newest rows. If `db` is `None`, the names of all keys.

@@ -65,6 +65,11 @@ def is_internal(name: str) -> bool:
     return name in INTERNAL_NAMES or name[:MARK_LENGTH] == INTERNAL_PREFIX
 
 
+def seems_binary(name: str) -> bool:
+    """Whether a name may be that of a key which is no text key, in any cluster and database."""
+    return name.startswith("=", MARK_LENGTH + 1)
+
+
 def new_mark(random_bytes: Callable[[int], bytes]) -> str:
     """Generate a mark, the random prefix of names that a cluster uses for its databases. It has 60 random bits."""
     return (MARK_START + base64.urlsafe_b64encode(random_bytes(8)).decode())[:MARK_LENGTH]
@@ -140,13 +145,17 @@ class Database:
         escaped = self.text_prefix, _after_all(self.text_prefix)
         return [(start, self.mark), escaped, (self.mark + "g", _after_all(start))]  # "g" follows the last digit.
 
+    def binary_range(self, prefix: bytes) -> tuple[str, str | None]:
+        """The range of names of the keys with a prefix that are no text keys."""
+        start = self.binary_prefix + prefix.decode("latin-1")
+        return start, _after_all(start)
+
     def ranges(self, prefix: bytes) -> list[tuple[str, str | None]]:
         """The ranges of names of all keys with a prefix, text or binary, in order.
 
         If the prefix ends within a character, the ranges also include some keys without it.
         """
-        binary = self.binary_prefix + prefix.decode("latin-1")
-        ranges = [*self.text_ranges(prefix.decode("utf-8", "ignore")), (binary, _after_all(binary))]
+        ranges = [*self.text_ranges(prefix.decode("utf-8", "ignore")), self.binary_range(prefix)]
         return sorted(ranges, key=lambda each: each[0])
 
 
@@ -190,7 +199,7 @@ class Names:
         """The key with this name."""
         if not name.startswith(self.mark):
             return name.encode()
-        return name[PREFIX_LENGTH:].encode("latin-1" if name.startswith("=", MARK_LENGTH + 1) else "utf-8", "replace")
+        return name[PREFIX_LENGTH:].encode("latin-1" if seems_binary(name) else "utf-8", "replace")
 
     def printable(self, name: str) -> str:
         """The key with this name, with escapes for bytes that are not UTF-8."""

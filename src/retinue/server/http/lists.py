@@ -20,6 +20,7 @@ from retinue.errors import BadRequest
 from retinue.node.listings import Pages, Selection, next_page
 from retinue.server.http.collections import count_of, type_of
 from retinue.server.http.keys import VARY, default_level, session_of
+from retinue.server.http.left_out import keys_without_text
 from retinue.server.http.responses import LINES, JsonResponse, encode_json, streamed
 from retinue.server.http.schemas import PAGE_LIMIT, ItemAnswer, ListQuery, PageAnswer
 from retinue.server.http.values import json_from_stored
@@ -78,7 +79,9 @@ async def _page(request: NodeRequest, selection: Selection, query: dict[str, Any
     level, since = await join_session(request, query), query.get("since")
     page = await request.node.listings.scan(selection, query["limit"], level, since)
     answer = PageAnswer([item_of(key, row) for key, row in page.items], page.next, page.version)
-    if since is not None:
+    if since is None:
+        answer.left_out = keys_without_text(request.node, selection.prefix, selection.db) or UNSET
+    else:
         answer.time_ms = page.time_ms
         answer.changed = {key: None if row is None else item_of(key, row) for key, row in page.changed.items()}
     return answer

@@ -2,13 +2,16 @@
 
 import asyncio
 import math
+from bisect import bisect_right
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from itertools import accumulate
 from typing import TYPE_CHECKING
 
 from starlette.responses import Response
 
 from retinue.core.entries import CollectionRow, Row
+from retinue.core.keyspace.names import PREFIX_LENGTH, TEXT_KEY_BYTES
 from retinue.errors import BadRequest, InvalidValue, TooLarge
 from retinue.node.writes.numeric import PageDelete
 from retinue.server.http.collections import json_from_collection
@@ -34,6 +37,9 @@ if TYPE_CHECKING:
 
 _LISTED_KEYS = PAGE_LIMIT + 1
 """The size of a page of keys: one more than a delete takes, so that one page shows whether further keys follow."""
+
+_DELETED_CHARACTERS = PAGE_LIMIT * (PREFIX_LENGTH + TEXT_KEY_BYTES)
+"""The total length of the names that one delete takes. A full page of text keys fits, but not one of longer keys."""
 
 
 async def get_many(request: NodeRequest) -> Response:
@@ -66,7 +72,7 @@ async def count(request: NodeRequest) -> Response:
 
 
 async def delete_prefix(request: NodeRequest) -> Response:
-    """Delete the first 1,000 keys that begin with a prefix. If `more` is true, send a further request."""
+    """Delete up to 1,000 keys that begin with a prefix. If `more` is true, send a further request."""
     node, query = request.node, request.query(PrefixQuery)
     if "prefix" not in query or request.condition() is not None:
         raise BadRequest("A delete of many keys needs a prefix, as in /kv?prefix=session/, and takes no condition.")
@@ -77,20 +83,20 @@ async def delete_prefix(request: NodeRequest) -> Response:
             found += names
             if len(found) > PAGE_LIMIT:
                 break
-    page, has_more = found[:PAGE_LIMIT], len(found) > PAGE_LIMIT
-    command = PageDelete(query["prefix"], page, request.request_id(), request.db, has_more=has_more)
+    page = found[: bisect_right([*accumulate(map(len, found[:PAGE_LIMIT]))], _DELETED_CHARACTERS)]
+    command = PageDelete(query["prefix"], page, request.request_id(), request.db, has_more=len(page) < len(found))
     body = receipt_body(await node.execute(command), "Delete")
     deleted, more = command.words
-    body.writes, body.more = deleted, bool(more)
+    body.writes, body.more, body.covers_binary = deleted, bool(more), True
     return JsonResponse(body)
 
 
 async def _pages(request: NodeRequest, prefix: str) -> AsyncGenerator[list[str]]:
-    """Yield the names of the keys with a prefix, page by page. Other requests run between the pages."""
+    """Yield the names of all keys with a prefix, page by page. Other requests run between the pages."""
     node, after = request.node, None
     while True:
         await node.listings.sort_keys()
-        ranges = node.names.databases[request.db].text_ranges(prefix)
+        ranges = node.names.databases[request.db].ranges(prefix.encode())
         page = node.listings.page_in(ranges, after, _LISTED_KEYS, math.inf)
         yield [name for name, _ in page.items]
         if (after := page.next) is None:

@@ -18,9 +18,8 @@ from retinue.client.exchange import JSON_LINES
 from retinue.core.entries import ROW_BYTES, Row
 from retinue.errors import RetinueError
 from retinue.node.listings import CHANGED_KEYS, PAGE_BYTES, ScanPage, Selection, check_changes
-from retinue.node.status.previews import key_text
-from retinue.plumbing.settings import KEY_LIMIT_BYTES
 from retinue.server.http.collections import type_of
+from retinue.server.http.left_out import keys_without_text, other_databases
 from retinue.server.http.record_format import TOO_LARGE, Record, is_too_large, record_of
 from retinue.server.http.responses import JsonResponse, encode_json, streamed
 from retinue.server.http.schemas import IS_CHANGES, PAGE_LIMIT, Count, DatabaseQuery, Maybe, PageTime, PreviousVersion
@@ -33,9 +32,6 @@ if TYPE_CHECKING:
 
 RESPONSE_BYTES = 8 << 20
 """The size of the further keys in a response of several pages. It grows to that of the changes, if those are larger."""
-
-NAMED_KEYS = 10
-"""The most keys that the last page names among those which it leaves out because they are not text keys."""
 
 
 class RecordsQuery(DatabaseQuery):
@@ -52,6 +48,7 @@ class RecordPage(Struct, kw_only=True):
     records: list[Record] = []
     left_out: Annotated[list[str], Meta(description="A sentence on each key that no record can hold.")] = []
     too_large: Annotated[list[str], Meta(description="The keys of the first sentences in `left_out`.")] = []
+    other_databases: Annotated[list[Count], Meta(description="In the last page: those with keys of this prefix.")] = []
     next: str | None
     version: Count
     time_ms: PageTime
@@ -99,7 +96,8 @@ class _RecordPages:
                 page.next = key
                 break
         if page.next is None:
-            page.left_out += self._keys_without_text()
+            page.left_out += keys_without_text(self._node, self._prefix, self._db)
+            page.other_databases = other_databases(self._node, self._prefix, self._db)
         return page, size_bytes
 
     async def lines(self, scanned: ScanPage, after: str, since: int) -> AsyncGenerator[bytes]:
@@ -126,24 +124,6 @@ class _RecordPages:
                 yield encode_json(part) + b"\n"
                 await asyncio.sleep(0)
             yield encode_json(page) + b"\n"
-
-    def _keys_without_text(self) -> list[str]:
-        """Sentences for a page's field `left_out`, which name the keys with this prefix that cannot be exported.
-
-        These keys are empty, too long or not UTF-8, so only Redis clients can use them.
-        """
-        node, prefix = self._node, self._prefix
-        database = node.names.databases[self._db]
-        ranges = [each for each in database.ranges(prefix.encode()) if each not in database.text_ranges(prefix)]
-        names, after = list[str](), None
-        while len(names) <= NAMED_KEYS:
-            found = node.listings.page_in(ranges, after, NAMED_KEYS)
-            names += [name for name, _ in found.items]
-            if (after := found.next) is None:
-                break
-        reason = f"not 1 to {KEY_LIMIT_BYTES} bytes of UTF-8"
-        sentences = [f"Key '{key_text(node.names, name)}' is {reason}." for name in names[:NAMED_KEYS]]
-        return [*sentences, f"Further keys are {reason}."] if len(names) > NAMED_KEYS else sentences
 
 
 def _in_parts(changed: Mapping[str, Row | None]) -> Iterator[dict[str, Row | None]]:

@@ -309,6 +309,9 @@ class ReceiptAnswer(msgspec.Struct):
     writes: Maybe[Count] = UNSET
     delays_ms: Maybe[dict[str, Duration]] = UNSET
     more: Maybe[Annotated[bool, Meta(description="Further keys may have the prefix of this delete.")]] = UNSET
+    covers_binary: Maybe[Annotated[bool, Meta(description="A delete by prefix also takes binary and long keys.")]] = (
+        UNSET
+    )
     replayed: Maybe[bool] = UNSET
     expires_ms: Maybe[Expiry] = UNSET
 
@@ -363,6 +366,9 @@ class PageAnswer(msgspec.Struct):
     version: Count
     time_ms: Maybe[PageTime] = UNSET
     changed: Maybe[Annotated[dict[str, ItemAnswer | None], IS_CHANGES]] = UNSET
+    left_out: Maybe[Annotated[list[str], Meta(description="Without `since`: sentences on keys that are not text.")]] = (
+        UNSET
+    )
 
 
 class ItemsAnswer(msgspec.Struct):

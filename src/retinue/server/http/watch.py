@@ -15,6 +15,7 @@ from retinue.core.keyspace.collection import HASH
 from retinue.errors import BadRequest, NotServing, RetinueError
 from retinue.node.versions import check_cluster
 from retinue.server.http.collections import type_of
+from retinue.server.http.left_out import why_no_text
 from retinue.server.http.responses import EventStreamResponse, encode_json, error_event
 from retinue.server.http.schemas import ChangeAnswer, Since, WatchQuery
 from retinue.server.http.values import json_from_stored
@@ -62,6 +63,8 @@ async def _events(request: NodeRequest, prefix: str, since: int, cluster: str) -
             request.app.guard.check_role(Role.READ, request)
             if not cluster and (cluster := request.node.cluster.cluster_id):
                 yield b"cluster: %b\n\n" % cluster.encode()
+            if update.left_out:
+                yield b"left_out: %b\n\n" % why_no_text(request.node, update.left_out).encode()
             yield _encoded(update)
             if update.is_stale_notice:
                 yield b"stale: true\n\n"
