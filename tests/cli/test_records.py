@@ -275,12 +275,18 @@ def test_a_bad_line_is_refused_before_anything_is_written(start_leader, load, li
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
-        (GOOD.encode("utf-16"), "perhaps UTF-16"),
+        (GOOD.encode("utf-16")[:-1], "cannot be read to its end"),
+        (gzip.compress(numbered(5000).encode(), mtime=0)[:-9], "cannot be read to its end"),
+        (
+            b"REDIS0011\xfa\x00",
+            "is an RDB file: start Redis or Valkey on it, and import its keys with `retinue restore",
+        ),
+        (b"records.jsonl" + bytes(499), "decrypt or unpack it first"),
         ('{"key":"é","value":1}'.encode("latin-1"), "not valid UTF-8"),
         (f"[{GOOD.strip()}]", "JSON array"),
         (json.dumps(json.loads(GOOD), indent=2), "spans several lines"),
         (BACKUP.read_bytes(), "This is a backup, not an export: start a cluster from it with `retinue restore`"),
-        (gzip.compress(BACKUP.read_bytes(), mtime=0), "if it is a backup, use `retinue restore`"),
+        (gzip.compress(BACKUP.read_bytes(), mtime=0), "This is a backup, not an export"),
     ],
     ids=lambda value: value[:20] if isinstance(value, str) else "bytes",
 )
@@ -297,6 +303,14 @@ def test_a_file_may_be_saved_by_an_editor_or_be_a_listing(start_leader, run, loa
     load(served, '\ufeff{"key":"a","value":1,"version":7.0}\r\n\r\n\ufeff  {"key": "b", "value": 2, "ttl": null}')
     assert run(served, "export")[0] == '{"key":"a","value":1}\n{"key":"b","value":2}\n'
     assert load(served, "") == "Loaded 0 records.\n"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "utf-16-be"])
+@pytest.mark.parametrize("packed", [bytes, gzip.compress], ids=["plain", "gzip"])
+def test_a_load_reads_every_form_of_text_that_a_restore_reads(start_leader, run, load, encoding, packed):
+    served, content = start_leader(), numbered(3000) + '{"key":"é","value":"😀\u2028"}\n'
+    assert load(served, packed(content.replace("\n", "\r\n").encode(encoding))) == "Loaded 3,001 records.\n"
+    assert run(served, "export")[0] == content
 
 
 def test_the_node_starts_a_ttl_and_an_expired_record_leaves_no_key(start_leader, load):

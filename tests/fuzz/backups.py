@@ -9,7 +9,8 @@ from retinue.core.entries import Row
 from retinue.core.keyspace.names import Names
 from retinue.core.keyspace.table import Table
 from retinue.server.backup.format import BackupError, Encoder, Trailer
-from retinue.server.backup.reading import Reader, _as_text
+from retinue.server.backup.reading import Reader
+from retinue.server.backup.text_files import as_text
 from tests.fuzz.packets import reader_of, splits
 from tests.server.backup.test_collections import FIXTURE, content_of
 from tests.server.backup.test_collections import ROWS as COLLECTIONS
@@ -50,7 +51,7 @@ def with_right_trailer(data):
 
 def read(packets):
     """The rows that a node would load, and their names."""
-    reader, table = Reader("It", _as_text(reader_of(packets), "It"), lambda: None), Table()
+    reader, table = Reader("It", as_text(reader_of(packets), "It"), lambda: None), Table()
     for name, row in reader.rows(1):
         table.load({name: row})
     return dict(table.items()), reader.names

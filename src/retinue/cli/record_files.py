@@ -5,6 +5,7 @@ import os
 import shutil
 import sys
 import tempfile
+import zlib
 from codecs import BOM_UTF8
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -13,7 +14,8 @@ from typing import IO, NamedTuple
 import msgspec
 
 from retinue.errors import BadRequest, RetinueError, TooLarge
-from retinue.server.backup.format import FORMAT
+from retinue.server.backup.format import FORMAT, BackupError
+from retinue.server.backup.text_files import as_text
 from retinue.server.http.record_format import checked_record, record_limit_bytes, stored_value
 from retinue.server.http.values import parse_json
 
@@ -40,11 +42,9 @@ class Line(NamedTuple):
 class RecordFile:
     """A file of records that can be read repeatedly."""
 
-    def __init__(self, name: str, raw: IO[bytes]) -> None:
+    def __init__(self, name: str, raw: io.BufferedReader) -> None:
         self._name, self._raw, self._start = name, raw, raw.tell()
         self._size_bytes = os.fstat(raw.fileno()).st_size
-        # With `surrogateescape`, invalid bytes are found by the check of their line, which can report its number.
-        self._text = io.TextIOWrapper(raw, encoding="utf-8", errors="surrogateescape")
 
     @property
     def fraction(self) -> float:
@@ -54,13 +54,10 @@ class RecordFile:
     def lines(self, value_limit_bytes: int) -> Iterator[Line]:
         """Yield the file's lines from the start, except blank ones.
 
-        Raises `BadRequest` for a line that a node refuses.
+        Raises `BadRequest` for a line that a node refuses, and for a file that cannot be read as text.
         """
-        self._text.seek(self._start)
-        limit_bytes, number = record_limit_bytes(value_limit_bytes), 0
-        while read := self._text.readline(limit_bytes + 1):
-            number += 1
-            line = read.encode("utf-8", "surrogateescape")
+        limit_bytes = record_limit_bytes(value_limit_bytes)
+        for number, line in enumerate(self._read(limit_bytes + 1), 1):
             try:
                 # Files that were joined may each begin with a byte order mark.
                 if text := line.removeprefix(BOM_UTF8).strip():
@@ -69,13 +66,23 @@ class RecordFile:
             except RetinueError as error:
                 raise BadRequest(f"Line {number} of {self._name}: {error.detail}", line=number) from None
 
+    def _read(self, most_characters: int) -> Iterator[bytes]:
+        """Yield all lines from the start, in UTF-8. A longer line comes in several parts."""
+        try:
+            self._raw.seek(self._start)
+            text = as_text(self._raw, self._name)
+            while line := text.readline(most_characters):
+                yield line.encode("utf-8", "surrogateescape")
+        except BackupError as error:
+            raise BadRequest(error.detail) from None
+        except (EOFError, OSError, UnicodeError, zlib.error) as error:
+            raise BadRequest(f"{self._name} cannot be read to its end ({error}): use another copy.") from None
+
 
 def _check_form(text: bytes, *, is_too_long: bool) -> None:
     """Refuse a line for which the JSON parser would give a misleading reason."""
-    if text.startswith(b"\x1f\x8b"):
-        raise BadRequest("This is compressed with gzip: decompress it, or if it is a backup, use `retinue restore`.")
     if b"\0" in text:
-        raise BadRequest("This is not UTF-8, but perhaps UTF-16 or compressed: save the file as plain UTF-8.")
+        raise BadRequest("This is not text: if the file is encrypted or in an archive, decrypt or unpack it first.")
     if text.startswith(b"["):
         raise BadRequest("This is a JSON array: put each record on a line of its own, as `jq -c '.[]'` does.")
     if text == b"{":
@@ -116,7 +123,7 @@ def open_records(file: str) -> Iterator[RecordFile]:
         yield RecordFile(name, raw if raw.seekable() else _spooled(raw, stack))
 
 
-def _spooled(pipe: IO[bytes], stack: ExitStack) -> IO[bytes]:
+def _spooled(pipe: IO[bytes], stack: ExitStack) -> io.BufferedReader:
     """Copy all input from a pipe to an unnamed temporary file, and return that file. `stack` closes it."""
     try:
         with tempfile.TemporaryFile() as spool:

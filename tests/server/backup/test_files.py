@@ -15,8 +15,9 @@ from retinue.core.origin import base_version
 from retinue.errors import DataDirError
 from retinue.node.storage.store import Store
 from retinue.server.backup.format import BackupError, Encoder
-from retinue.server.backup.reading import Reader, _as_text, check, open_backup
+from retinue.server.backup.reading import Reader, check, open_backup
 from retinue.server.backup.restoring import has_data, restore_into
+from retinue.server.backup.text_files import as_text
 from tests.fuzz.packets import reader_of
 
 pytestmark = pytest.mark.main
@@ -90,7 +91,7 @@ def test_a_backup_saved_another_way_is_the_same(saved: Callable[[bytes], Path], 
 @pytest.mark.parametrize("way", ["gzip", "bom", "utf-16"])
 def test_the_format_is_detected_if_a_pipe_brings_one_byte_first(way: str) -> None:
     pipe = reader_of([SAVED_AS[way][:1], SAVED_AS[way][1:]])
-    assert dict(Reader("It", _as_text(pipe, "It"), lambda: None).rows()) == at_version(0)
+    assert dict(Reader("It", as_text(pipe, "It"), lambda: None).rows()) == at_version(0)
 
 
 @pytest.mark.parametrize("content", [CONTENT.rstrip(), gzip.compress(CONTENT)], ids=["plain", "gzip"])
@@ -113,7 +114,10 @@ REFUSED = {
     "encrypted with age": b"age-encryption.org/v1\n-> X25519 abc\n--- def\n\xff\xfe",
     "If it is encrypted": b"\x8c\x0d\x04\x09\x03\x02\xff",  # by gpg --symmetric
     "line 2: zero bytes": CONTENT.splitlines(keepends=True)[0] + bytes(4096),
-    "does not begin with the header": b'{"key":"a","value":1}\n',
+    "does not begin with the header": CONTENT.split(b"\n", 1)[1],
+    "is an export, not a backup: .* `retinue load`": b'{"key":"a","value":1}\n',
+    "is an export": ('{"key": "a", "value": "' + "x" * 100_000 + '"}').encode("utf-16"),
+    "not UTF-8 text": CONTENT.replace(b"blue", b"bl\xfc"),
     "has backup format 5": edited(b'"format_version":1', b'"format_version":5'),
     "truncated after 8 keys": CONTENT[:-20],
     "checksum is wrong": CONTENT.replace(b"blue", b"pink"),

@@ -1,13 +1,11 @@
 """Reading and verifying a backup in one pass, so that it may come from a pipe.
 
-Compression and text encoding are detected by content. A shell or an editor may have changed the line endings, added
-blank lines, or saved it as UTF-16: the checksum is of the lines, and so proves that nothing else changed.
+A shell or an editor may have changed the line endings, added blank lines, or saved it as UTF-16: the checksum is of the
+lines, and so proves that nothing else changed.
 """
 
 import gzip
 import hashlib
-import io
-import json
 import os
 import re
 import sys
@@ -15,7 +13,7 @@ import zlib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any, TextIO
+from typing import TextIO
 
 import msgspec
 from msgspec import UNSET
@@ -35,6 +33,7 @@ from retinue.server.backup.format import (
     KeyRecord,
     Trailer,
 )
+from retinue.server.backup.text_files import as_text
 
 STDIN = Path("-")
 
@@ -42,24 +41,10 @@ OnProgress = Callable[[int, float | None], None]
 """A callback for progress. It gets the number of keys so far, and the fraction that is done if that is known."""
 
 _PROGRESS_KEYS = 4096
-_START_BYTES = 32
 _HEADER_CHARACTERS = 1 << 16
 _LINE_CHARACTERS = 6 * VALUE_BYTES_MAX + MIB  # JSON escapes a control character with six.
-_GZIP = b"\x1f\x8b"
-_BEGINNING = re.compile(r"\s*(\{|$)")
-_OTHER_FORMATS = {
-    b"REDIS": "an RDB file: start Redis or Valkey on it, and give its address as redis://HOST",
-    b"SQLite format": "an SQLite database: give a file that `retinue backup` wrote",
-    b"PK\x03\x04": "a zip archive: unpack it first",
-    b"\x28\xb5\x2f\xfd": "compressed with zstd: decompress it first",
-    b"\xfd7zXZ": "compressed with xz: decompress it first",
-    b"BZh": "compressed with bzip2: decompress it first",
-    _GZIP: "compressed with gzip twice: decompress it once",
-    b"age-encryption.org/": "encrypted with age: decrypt it first",
-    b"-----BEGIN AGE": "encrypted with age: decrypt it first",
-    b"-----BEGIN PGP": "encrypted with OpenPGP: decrypt it first",
-    b"Salted__": "encrypted with OpenSSL: decrypt it first",
-}
+_seems_exported = re.compile(rb'\{.*"value"\s*:').match
+"""Whether a line begins like a record of an export. No record of a backup has this field."""
 
 _decode_record = msgspec.json.Decoder(KeyRecord).decode
 _decode_chunk = msgspec.json.Decoder(ChunkRecord).decode
@@ -174,12 +159,12 @@ class Reader:
             if not (text := self._text.readline(_HEADER_CHARACTERS)):
                 raise BackupError(f"{self._name} is empty: use another backup.")
             self._line += 1
-            line = text.strip().encode()
+            line = text.strip().encode(errors="replace")
         fields = None
         with suppress(msgspec.MsgspecError):
             fields = msgspec.json.decode(line)
         if not isinstance(fields, dict) or fields.get("format") != FORMAT:
-            raise _no_header(self._name)
+            raise self._no_header(line)
         if isinstance(found := fields.get("format_version"), int) and not FORMAT_VERSION <= found <= NEWEST_VERSION:
             raise BackupError(
                 f"{self._name} has backup format {found}, and this release reads formats {FORMAT_VERSION} to "
@@ -187,6 +172,16 @@ class Reader:
             )
         self._digest.update(line + b"\n")
         return msgspec.convert(fields, Header)
+
+    def _no_header(self, line: bytes) -> BackupError:
+        if _seems_exported(line):
+            return BackupError(
+                f"{self._name} is an export, not a backup: write its keys into a running cluster with `retinue load`."
+            )
+        return BackupError(
+            f"{self._name} does not begin with the header of a backup: give a file that `retinue backup` wrote. If it "
+            "is encrypted or in an archive, decrypt or unpack it first."
+        )
 
     def _is_trailer(self, line: bytes) -> bool:
         """Whether this line is the trailer, the last line of a backup.
@@ -239,49 +234,10 @@ def open_backup(file: Path, name: str = "") -> Iterator[Reader]:
                 raise BackupError("Standard input is a terminal: pipe a backup into this command, or give a file.")
             raw = stack.enter_context(open(file if is_file else sys.stdin.fileno(), "rb", closefd=is_file))
             size = os.fstat(raw.fileno()).st_size if raw.seekable() else 0
-            text = _as_text(raw, name)
+            text = as_text(raw, name)
         except OSError as error:
             raise _unreadable(name, error) from None
         yield Reader(name, text, lambda: raw.tell() / size if size else None)
-
-
-class _WholeStart(io.RawIOBase):
-    """A stream whose first read has enough bytes to detect the format. A pipe may first bring a single byte."""
-
-    def __init__(self, stream: io.BufferedReader) -> None:
-        self._start, self._stream = io.BytesIO(stream.read(_START_BYTES)), stream
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any) -> int:
-        # `readinto1` may wait for more input although it has some.
-        chunk = self._start.read(len(buffer)) or self._stream.read1(len(buffer))
-        buffer[: len(chunk)] = chunk
-        return len(chunk)
-
-
-def _as_text(raw: io.BufferedReader, name: str) -> TextIO:
-    raw = io.BufferedReader(_WholeStart(raw))
-    content = gzip.GzipFile(fileobj=raw) if raw.peek(len(_GZIP)).startswith(_GZIP) else raw
-    try:
-        start = content.peek(_HEADER_CHARACTERS)
-    except (EOFError, gzip.BadGzipFile, zlib.error) as error:
-        raise BackupError(f"{name} is damaged (gzip: {error}): use another copy, or another backup.") from None
-    for magic, what in _OTHER_FORMATS.items():
-        if start.startswith(magic):
-            raise BackupError(f"{name} is {what}.")
-    encoding = json.detect_encoding(start)
-    if not _BEGINNING.match(start.decode(encoding, "ignore" if len(start) < 4 else "replace")):
-        raise _no_header(name)
-    return io.TextIOWrapper(content, encoding=encoding)
-
-
-def _no_header(name: str) -> BackupError:
-    return BackupError(
-        f"{name} does not begin with the header of a backup: give a file that `retinue backup` wrote. If it is "
-        "encrypted or in an archive, decrypt or unpack it first."
-    )
 
 
 def _unreadable(name: str, error: OSError) -> BackupError:
