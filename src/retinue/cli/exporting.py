@@ -8,7 +8,7 @@ from itertools import zip_longest
 
 import msgspec
 
-from retinue.client.listing import ATTEMPTS, outlived
+from retinue.client.listing import Attempts
 from retinue.client.records import RecordsClient, RecordsResponse
 from retinue.errors import Compacted, RetinueError
 from retinue.server.backup.reading import OnProgress
@@ -90,16 +90,16 @@ class Export:
 @contextmanager
 def exported(client: RecordsClient, prefix: str, progress: OnProgress | None) -> Iterator[Export]:
     """Read all records with a prefix, and keep them for the block. An export that outlives the history begins again."""
+    attempts = Attempts()
     try:
-        for attempt in range(1, ATTEMPTS + 1):
+        while True:
             # SQLite keeps a database without a name in a private file that no path leads to, and caches 2 MB of it.
             with closing(sqlite3.connect("")) as database:
                 export = Export(database)
                 try:
                     export.read(client, prefix, progress)
                 except Compacted as error:
-                    if attempt == ATTEMPTS:
-                        raise outlived(error) from None
+                    attempts.count_failure(error)
                 else:
                     yield export
                     return

@@ -16,13 +16,21 @@ ATTEMPTS = 3
 """How often a listing begins, if the node cannot give the changes to its earlier pages."""
 
 
-def outlived(last: Compacted) -> Compacted:
-    """The error of a listing that has used up its `ATTEMPTS`."""
-    return Compacted(
-        f"The keys could not be listed at one version: {ATTEMPTS} times, too much was written between two pages. List "
-        "a narrower prefix, pause the writers, or take a backup.",
-        **last.fields,
-    )
+class Attempts:
+    """The attempts of one scan or export. It begins again after `Compacted`, but not for ever."""
+
+    def __init__(self) -> None:
+        self._failed = 0
+
+    def count_failure(self, error: Compacted) -> None:
+        """Count a failed attempt, and raise `Compacted` if it was the last."""
+        self._failed += 1
+        if self._failed == ATTEMPTS:
+            raise Compacted(
+                f"The keys could not be listed at one version: {ATTEMPTS} times, too much was written between two "
+                "pages. List a narrower prefix, pause the writers, or take a backup.",
+                **error.fields,
+            ) from error
 
 
 def typed_item[Item: KeyValue](item: Item, value_type: Any) -> Item:
