@@ -81,14 +81,16 @@ def next_page(rows: Iterator[tuple[str, Row]], limit: int) -> list[tuple[str, Ro
     return page
 
 
-def check_changes(count: int, size_bytes: int, version: int) -> None:
-    """Raise `Compacted` if the changes to the earlier pages of a listing are too many for the page at `version`."""
-    if count > CHANGED_KEYS or size_bytes > CHANGED_BYTES:
-        raise Compacted(
-            f"More than {CHANGED_KEYS:,} keys, or {CHANGED_BYTES >> 20} MiB, of this listing have changed since its "
-            "previous page: list the keys again.",
-            floor=version,
-        )
+def check_changed_bytes(size_bytes: int, version: int) -> None:
+    """Raise `Compacted` if the changes to the earlier pages of a listing are too large for the page at `version`."""
+    if size_bytes > CHANGED_BYTES:
+        raise _too_many_changes(f"{CHANGED_BYTES >> 20} MiB", version)
+
+
+def _too_many_changes(limit: str, version: int) -> Compacted:
+    return Compacted(
+        f"More than {limit} of this listing have changed since its previous page: list the keys again.", floor=version
+    )
 
 
 def _shown(
@@ -137,7 +139,7 @@ class Listings:
         page = self.page_in(*self._names_of(selection), limit, reverse=selection.reverse)
         items = [(database.text_of(name) or name, row) for name, row in page.items]
         changed = dict(zip(written, self.rows_of(written, selection.db)[0], strict=True))
-        check_changes(0, sum([len(row.value) for row in changed.values() if row is not None]), page.version)
+        check_changed_bytes(sum([len(row.value) for row in changed.values() if row is not None]), page.version)
         return ScanPage(items, page.next and (database.text_of(page.next) or page.next), page.version, time_ms, changed)
 
     def _names_of(self, selection: Selection) -> tuple[Ranges, str]:
@@ -163,7 +165,8 @@ class Listings:
             text_of = self._names.databases[db].text_of
             written = (text_of(name) for entry in entries for name in entry.contents())
             keys.update([key for key in written if key and key.startswith(prefix) and is_passed(key, after, reverse)])
-            check_changes(len(keys), 0, log.trusted)
+            if len(keys) > CHANGED_KEYS:
+                raise _too_many_changes(f"{CHANGED_KEYS:,} keys", log.trusted)
             if (since := entries[-1].version) < log.trusted:
                 await asyncio.sleep(0)
         return keys

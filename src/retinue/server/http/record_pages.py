@@ -17,7 +17,7 @@ from msgspec import UNSET, Meta, Struct
 from retinue.client.exchange import JSON_LINES
 from retinue.core.entries import ROW_BYTES, Row
 from retinue.errors import RetinueError
-from retinue.node.listings import CHANGED_KEYS, PAGE_BYTES, ScanPage, Selection, check_changes
+from retinue.node.listings import CHANGED_KEYS, PAGE_BYTES, ScanPage, Selection, check_changed_bytes
 from retinue.server.http.collections import type_of
 from retinue.server.http.left_out import keys_without_text, other_databases
 from retinue.server.http.record_format import TOO_LARGE, Record, is_too_large, record_of
@@ -63,7 +63,7 @@ async def list_records(request: NodeRequest) -> Response:
     first = await pages.scan(after, since)
     if request.prefers(JSON_LINES):
         return await streamed(request, pages.lines(first, after, first.version if since is None else since), JSON_LINES)
-    check_changes(0, sum([_size_bytes(*change) for change in first.changed.items()]), first.version)
+    check_changed_bytes(sum([_size_bytes(*change) for change in first.changed.items()]), first.version)
     page, _ = pages.page_of(first)
     for changes in _in_parts(first.changed):
         await asyncio.sleep(0)
