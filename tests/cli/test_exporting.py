@@ -9,12 +9,13 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 
-from retinue import Client, cli
+from retinue import cli
 from retinue.cli.exporting import exported
 from retinue.client.records import RecordsClient, _lines
 from retinue.errors import Compacted, Unreachable
 from retinue.node.ttl import now_ms
 from retinue.server.http.record_format import ELEMENT_LIMIT
+from tests.paging import LOG_RETENTION, client_with, outlast_history
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.main
@@ -27,14 +28,10 @@ def leader(start_leader, monkeypatch):
     """A leader whose responses have two records, in two pages."""
     monkeypatch.setattr("retinue.server.http.record_pages.RESPONSE_BYTES", 150)
     monkeypatch.setattr("retinue.server.http.record_pages.PAGE_LIMIT", 1)
-    return start_leader(log_retention=20)
+    return start_leader(log_retention=LOG_RETENTION)
 
 
-@pytest.fixture
-def client(leader):
-    with Client(leader.http.url) as made:
-        made.batch(dict.fromkeys(KEYS, 0))
-        yield made
+client = client_with(KEYS)
 
 
 def export_with_pauses(client, *actions):
@@ -52,11 +49,6 @@ def export_with_pauses(client, *actions):
         records = [json.loads(line) for chunk in export.chunks() for line in chunk.split(b"\n")]
     assert not waiting
     return [(record["key"], record["value"]) for record in records], export
-
-
-def outlast_history(client):
-    for number in range(25):
-        client.put("b", number)
 
 
 def test_later_pages_correct_the_earlier_ones(client, leader):
@@ -79,10 +71,10 @@ def test_values_that_expire_together_leave_an_export_together(client, leader):
 
 
 def test_an_export_that_outlives_the_history_begins_again_or_fails(client):
-    records, _ = export_with_pauses(client, lambda: outlast_history(client))
+    records, _ = export_with_pauses(client, lambda: outlast_history(client, KEYS[0]))
     assert records == [("b", 24), *[(key, 0) for key in KEYS[1:]]]
     with pytest.raises(Compacted, match="could not be listed at one version"):
-        export_with_pauses(client, *[lambda: outlast_history(client)] * 3)
+        export_with_pauses(client, *[lambda: outlast_history(client, KEYS[0])] * 3)
 
 
 def test_a_key_is_left_out_only_if_it_is_too_large_in_the_end(client, leader):

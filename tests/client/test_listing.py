@@ -12,6 +12,7 @@ from retinue import AsyncClient, Client
 from retinue.errors import Compacted
 from retinue.node import listings
 from retinue.node.ttl import now_ms
+from tests.paging import LOG_RETENTION, client_with, outlast_history
 from tests.server.resp.serving import Raw
 from tests.serving import Cluster
 from tests.waiting import wait_until
@@ -24,14 +25,10 @@ KEYS = [f"a/{letter}" for letter in "bdfhj"]
 @pytest.fixture
 def leader(start_leader, monkeypatch):
     monkeypatch.setattr("retinue.client.listing.PAGE_SIZE", 2)
-    return start_leader(log_retention=20)
+    return start_leader(log_retention=LOG_RETENTION)
 
 
-@pytest.fixture
-def client(leader):
-    with Client(leader.http.url) as made:
-        made.batch(dict.fromkeys(KEYS, 0))
-        yield made
+client = client_with(KEYS)
 
 
 def scan_with_pauses(client, *actions, prefix="a/", **options):
@@ -50,11 +47,6 @@ def scan_with_pauses(client, *actions, prefix="a/", **options):
 
 def values(listing):
     return [(item.key, item.value) for item in listing]
-
-
-def outlast_history(client):
-    for number in range(25):
-        client.put("a/b", number)
 
 
 def test_later_pages_correct_the_earlier_ones(client, leader):
@@ -116,13 +108,13 @@ def test_values_that_expire_together_leave_a_listing_together(client, leader):
 
 
 def test_a_listing_that_outlives_the_history_begins_again(client):
-    listing = scan_with_pauses(client, lambda: outlast_history(client), lambda: client.delete("a/d"))
+    listing = scan_with_pauses(client, lambda: outlast_history(client, KEYS[0]), lambda: client.delete("a/d"))
     assert values(listing) == [("a/b", 24), ("a/f", 0), ("a/h", 0), ("a/j", 0)]
 
 
 def test_a_listing_that_keeps_outliving_the_history_fails(client):
     with pytest.raises(Compacted, match="could not be listed at one version"):
-        scan_with_pauses(client, *[lambda: outlast_history(client)] * 3)
+        scan_with_pauses(client, *[lambda: outlast_history(client, KEYS[0])] * 3)
 
 
 @pytest.mark.parametrize("bound", ["CHANGED_KEYS", "CHANGED_BYTES"])
