@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 
-from retinue import cli
+from retinue import LocalCluster, cli
 from retinue.cli.exporting import exported
 from retinue.client.records import RecordsClient, _lines
 from retinue.errors import Compacted, Unreachable
@@ -151,6 +151,26 @@ def test_an_export_keeps_the_total_of_transfers_through_a_killed_leader(retinue_
         transfers.result()
     assert [record["key"] for record in records] == accounts
     assert sum(record["value"][0] for record in records) == 300_000
+
+
+@pytest.mark.full
+def test_an_export_of_several_responses_needs_only_a_read_token_over_tls(monkeypatch, capsys):
+    keys, value = [f"{number:03}" for number in range(120)], "x" * 100_000
+    with LocalCluster(2, tls=True, require_token=True, forward_writes=True) as cluster, cluster.client() as admin:
+        for key in keys:
+            admin.put(key, value)
+        token = admin.request("POST", "/tokens", {"role": "read", "name": "export"}, at_leader=True)["token"]
+        monkeypatch.setenv("RETINUE_CA", str(cluster.ca_file))
+        monkeypatch.setenv("RETINUE_TOKEN", token)
+        for url in cluster.urls:
+            wait_until(lambda url=url: cli.main(["status", "--url", url]) == 0)
+            capsys.readouterr()
+            assert cli.main(["export", "--url", url]) == 0
+            records = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+            assert records == [{"key": key, "value": value} for key in keys]
+        monkeypatch.setenv("RETINUE_TOKEN", "x" * len(token))
+        assert cli.main(["export", "--url", cluster.url]) != 0
+        assert list(json.loads(capsys.readouterr().out)) == ["error"]
 
 
 def test_the_subcommands_report_their_version(client, leader, capsys):
