@@ -72,7 +72,8 @@ def test_a_scan_names_the_keys_that_it_cannot_show(leader, write, run, monkeypat
         out, err = run("scan", "é/", *options)
         assert out
         assert err.startswith("retinue: The listing leaves out keys that only Redis clients can read. Key 'é/xxx")
-        assert err.endswith("Key 'é/\\xff' is not 1 to 1024 bytes of UTF-8.\n")
+    with Client(leader.http.url) as client:
+        assert client.scan("é/").left_out[1:] == ["Key 'é/\\xff' is not 1 to 1024 bytes of UTF-8."]
 
 
 def test_a_watch_warns_once_of_the_keys_that_it_cannot_show(leader, write, caplog):
@@ -80,10 +81,10 @@ def test_a_watch_warns_once_of_the_keys_that_it_cannot_show(leader, write, caplo
         write(OTHERS), write(HIDDEN, 1), write(["é/1"])
         assert ([change.key for change in client.watch("é/", since=0, timeout=0.3)], caplog.messages) == (["é/1"], [])
         write(HIDDEN[:1]), write(HIDDEN[1:])
-        for since in None, 0:
+        for since, first in (None, "é/xxx"), (0, "é/\\xff"):
             caplog.clear()
             assert [change.key for change in client.watch("é/", since=since, timeout=0.3)] == ["é/1"]
-            assert ["Key 'é/\\xff' is not" in message for message in caplog.messages] == [True]
+            assert [f"Key '{first}" in message for message in caplog.messages] == [True]
 
 
 def test_the_subcommand_watch_prints_that_warning(leader, write):

@@ -285,7 +285,7 @@ def _scan(parsed: argparse.Namespace) -> int:
             output.note(f"The listing shows database {parsed.db} at version {found.version}.")
 
     if found.left_out:
-        output.warn(" ".join(["The listing leaves out keys that only Redis clients can read.", *found.left_out]))
+        output.warn(f"The listing leaves out keys that only Redis clients can read. {found.left_out[0]}")
     items = [item.answer for item in found]
     return output.result(parsed, {"items": items, "next": found.next, "version": found.version}, show)
 
