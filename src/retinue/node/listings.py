@@ -199,6 +199,29 @@ class Listings:
                 size_bytes += len(row.value)
         return ScanPage(items, None, version)
 
+    # --- what a listing leaves out; call `sort_keys` first ---
+
+    def names_without_text(self, prefix: str, db: int, limit: int) -> list[str]:
+        """The names of the first `limit` trusted keys with `prefix` that are no text keys."""
+        database = self._names.databases[db]
+        if database.binary_prefix not in self._replica.log.rows.prefix_counts:
+            return []
+        return self._first_names([database.binary_range(prefix.encode())], limit)
+
+    def other_databases(self, prefix: str, db: int) -> list[int]:
+        """The databases beside `db` that have a trusted key with `prefix`."""
+        others = (each for each in self._names.databases if each.number != db and self._replica.log.rows.count_of(each))
+        return [each.number for each in others if self._first_names(each.ranges(prefix.encode()), 1)]
+
+    def _first_names(self, ranges: Ranges, limit: int) -> list[str]:
+        names: list[str] = []
+        after: str | None = ""
+        while after is not None and len(names) < limit:
+            page = self.page_in(ranges, after, limit - len(names), math.inf)
+            names += [name for name, _ in page.items]
+            after = page.next
+        return names
+
     # --- from a snapshot ---
 
     async def stream(self, selection: Selection) -> tuple[Pages, int]:

@@ -19,7 +19,7 @@ from retinue.core.entries import ROW_BYTES, Row
 from retinue.errors import RetinueError
 from retinue.node.listings import CHANGED_KEYS, PAGE_BYTES, ScanPage, Selection, check_changed_bytes
 from retinue.server.http.collections import type_of
-from retinue.server.http.left_out import keys_without_text, other_databases
+from retinue.server.http.left_out import keys_without_text
 from retinue.server.http.record_format import TOO_LARGE, Record, is_too_large, record_of
 from retinue.server.http.responses import JsonResponse, encode_json, streamed
 from retinue.server.http.schemas import IS_CHANGES, PAGE_LIMIT, Count, DatabaseQuery, Maybe, PageTime, PreviousVersion
@@ -97,7 +97,7 @@ class _RecordPages:
                 break
         if page.next is None:
             page.left_out += keys_without_text(self._node, self._prefix, self._db)
-            page.other_databases = other_databases(self._node, self._prefix, self._db)
+            page.other_databases = self._node.listings.other_databases(self._prefix, self._db)
         return page, size_bytes
 
     async def lines(self, scanned: ScanPage, after: str, since: int) -> AsyncGenerator[bytes]:
