@@ -8,7 +8,7 @@ from itertools import zip_longest
 
 import msgspec
 
-from retinue.client.listing import ATTEMPTS, outlived
+from retinue.client.listing import Attempts
 from retinue.client.records import RecordsClient, RecordsResponse
 from retinue.errors import Compacted, RetinueError
 from retinue.server.backup.reading import OnProgress
@@ -40,6 +40,8 @@ class Export:
         database.executescript(_SCHEMA)
         self.left_out: dict[str, str] = {}
         """The sentences on the keys that no record can hold: by key, or by themselves if the key is no text."""
+        self.other_databases: list[int] = []
+        """The other databases that have keys with the prefix."""
         self.version: int | None = None
         """The version that the records show; `None` if that is not known."""
         self._time_ms = 0
@@ -50,6 +52,7 @@ class Export:
         for page in client.pages(prefix):
             self._add(after, page)
             self.version, self._time_ms = None if client.may_mix_versions else page.version, page.time_ms
+            self.other_databases = page.other_databases
             after, count = page.next or "", count + len(page.records)
             if progress is not None:
                 progress(count, None)
@@ -87,16 +90,16 @@ class Export:
 @contextmanager
 def exported(client: RecordsClient, prefix: str, progress: OnProgress | None) -> Iterator[Export]:
     """Read all records with a prefix, and keep them for the block. An export that outlives the history begins again."""
+    attempts = Attempts()
     try:
-        for attempt in range(1, ATTEMPTS + 1):
+        while True:
             # SQLite keeps a database without a name in a private file that no path leads to, and caches 2 MB of it.
             with closing(sqlite3.connect("")) as database:
                 export = Export(database)
                 try:
                     export.read(client, prefix, progress)
                 except Compacted as error:
-                    if attempt == ATTEMPTS:
-                        raise outlived(error) from None
+                    attempts.count_failure(error)
                 else:
                     yield export
                     return

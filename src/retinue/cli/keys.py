@@ -64,8 +64,9 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     )
     scan = add_subcommand(subcommands, "scan", _scan, "list keys and values in order")
     scan.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys with this prefix")
-    scan.add_argument("--after", metavar="KEY", default="", help="only keys after this one")
+    scan.add_argument("--after", metavar="KEY", default="", help="only keys that follow this one in the listing")
     scan.add_argument("--limit", metavar="N", type=int, help="at most N keys (default: all)")
+    scan.add_argument("--reverse", action="store_true", help="list from the highest key down")
     for reader in get, scan:
         reader.add_argument(
             "--read",
@@ -223,9 +224,9 @@ def _delete_prefix(parsed: argparse.Namespace) -> int:
     prefix = arguments.deleted_prefix(parsed.prefix)
     with _repeatable(parsed.id), retrying_client(parsed) as client:
         count = _count(client, prefix)
-        if count == 0:
-            return _show_deleted(parsed, 0)
         output.note(f"The prefix {prefix!r} has {_keys(count)} in database {parsed.db}.")
+        if count == 0 and not parsed.yes:
+            return _show_deleted(parsed, 0)
         output.confirm(f"Delete {_keys(count)}?", yes=parsed.yes)
         with spinner("deleting"):
             deleted = client.delete_prefix(prefix, request_id=parsed.id)
@@ -273,14 +274,18 @@ def _get(parsed: argparse.Namespace) -> int:
 
 def _scan(parsed: argparse.Namespace) -> int:
     with retrying_client(parsed) as client:
-        found = client.scan(parsed.prefix, after=parsed.after, limit=parsed.limit, read=parsed.read)
+        found = client.scan(
+            parsed.prefix, after=parsed.after, limit=parsed.limit, reverse=parsed.reverse, read=parsed.read
+        )
 
     def show() -> None:
         for item in found:
             output.print_line(_format_item(item))
         if sys.stderr.isatty():  # A script gets the version with --json.
-            output.note(f"The listing shows version {found.version}.")
+            output.note(f"The listing shows database {parsed.db} at version {found.version}.")
 
+    if found.left_out:
+        output.warn(f"The listing leaves out keys that only Redis clients can read. {found.left_out[0]}")
     items = [item.answer for item in found]
     return output.result(parsed, {"items": items, "next": found.next, "version": found.version}, show)
 

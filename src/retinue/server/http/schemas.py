@@ -47,7 +47,7 @@ PreviousVersion = Annotated[
 PageTime = Annotated[
     int, Meta(ge=0, description="A key of an earlier page is absent if its `expires_ms` is not above this timestamp.")
 ]
-IS_CHANGES = Meta(description="The keys up to `after` that were written after `since`; null if a key is now absent.")
+IS_CHANGES = Meta(description="The keys of earlier pages that were written after `since`; null if now absent.")
 Duration = Annotated[float, Meta(ge=0)]
 NodeRole = Literal["leader", "follower"]
 Encoding = Literal["base64"] | None
@@ -309,6 +309,9 @@ class ReceiptAnswer(msgspec.Struct):
     writes: Maybe[Count] = UNSET
     delays_ms: Maybe[dict[str, Duration]] = UNSET
     more: Maybe[Annotated[bool, Meta(description="Further keys may have the prefix of this delete.")]] = UNSET
+    covers_binary: Maybe[Annotated[bool, Meta(description="A delete by prefix also takes binary and long keys.")]] = (
+        UNSET
+    )
     replayed: Maybe[bool] = UNSET
     expires_ms: Maybe[Expiry] = UNSET
 
@@ -363,6 +366,9 @@ class PageAnswer(msgspec.Struct):
     version: Count
     time_ms: Maybe[PageTime] = UNSET
     changed: Maybe[Annotated[dict[str, ItemAnswer | None], IS_CHANGES]] = UNSET
+    left_out: Maybe[Annotated[list[str], Meta(description="Without `since`: sentences on keys that are not text.")]] = (
+        UNSET
+    )
 
 
 class ItemsAnswer(msgspec.Struct):
