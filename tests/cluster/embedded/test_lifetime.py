@@ -3,6 +3,8 @@
 import asyncio
 import json
 import os
+import pickle
+import re
 import socket
 import subprocess
 import sys
@@ -56,6 +58,17 @@ def test_a_cluster_that_is_not_running_says_so():
     with pytest.raises(ClusterError, match="use it in a `with` block"):
         cluster.client()
     assert repr(cluster) == "<LocalCluster stopped>"
+
+
+def test_a_cluster_or_node_that_is_pickled_names_what_to_pass_instead(retinue_node, tmp_path):
+    for owner, key in (retinue_node, "cluster"), (retinue_node.leader, "node"):
+        with pytest.raises(TypeError, match=r"cannot be pickled.* pass its client\(\)") as refusal:
+            pickle.dumps(owner)
+        assert "directory" not in str(refusal.value), "no other process can open a temporary cluster"
+        with pickle.loads(pickle.dumps(owner.client())) as client:
+            assert client.incr(key) == 1
+    with pytest.raises(TypeError, match=re.escape(f"open the directory {tmp_path}")):
+        pickle.dumps(LocalCluster(directory=tmp_path))
 
 
 def test_a_failed_start_has_the_log_and_leaves_nothing(tmp_path, monkeypatch):

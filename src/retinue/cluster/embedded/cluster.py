@@ -7,7 +7,7 @@ import os
 import threading
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from retinue.cluster.embedded.exiting import AfterExitHandlers
 from retinue.cluster.embedded.node import LocalNode
@@ -61,6 +61,12 @@ class LocalCluster:
 
     def __repr__(self) -> str:
         return f"<LocalCluster {','.join(self.urls) if self.is_running else 'stopped'}>"
+
+    def __reduce__(self) -> NoReturn:
+        cure = "pass its client(), or its proxy_url for a Redis library"
+        if self._options.directory is not None:
+            cure += f", or let that process open the directory {self._options.directory} itself"
+        raise TypeError(f"A LocalCluster cannot be pickled or copied. To use it in another process, {cure}.")
 
     # --- starting and stopping ---
 

@@ -3,7 +3,7 @@
 from __future__ import annotations  # `inspect.signature` would fail on the names that are imported only for typing.
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 from urllib.parse import urlencode, urlsplit
 
 from retinue.client.arguments import ReadLevel
@@ -29,6 +29,12 @@ class LocalNode:
 
     def __repr__(self) -> str:
         return f"<LocalNode {self.name}>"
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            f"The LocalNode {self.name} cannot be pickled or copied. To use it in another process, pass its client(), "
+            "or its redis_url for a Redis library."
+        )
 
     @property
     def url(self) -> str:
