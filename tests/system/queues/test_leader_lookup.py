@@ -40,7 +40,8 @@ def in_tasks(sentinel, delays_s):
 
 
 def for_asyncio(code):
-    """The changes that docs/reference/redis.md names."""
+    """The changes that docs/reference/redis.md names, without the two classes that only serve threads."""
+    code = code.replace("TimedRetry(ConstantBackoff", "Retry(ConstantBackoff").replace(", redis_class=Leader", "")
     code = re.sub(r"from redis(?=\.(retry|sentinel))", "from redis.asyncio", code)
     code = code.replace("def discover_master", "async def discover_master")
     return code.replace("= unpatched(", "= await unpatched(")
