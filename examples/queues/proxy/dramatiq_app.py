@@ -7,12 +7,14 @@ from dramatiq.brokers.redis import RedisBroker
 from dramatiq.results import Results
 from dramatiq.results.backends import RedisBackend
 from myapp import work
-from redis import Redis
+from redis import BlockingConnectionPool, Redis
 
 URL = os.environ["REDIS_URL"]
-broker = RedisBroker(url=URL, maintenance_chance=100_000)  # look for dead workers in 10 % of calls, not 0.1 %
-results = Redis.from_url(URL, socket_timeout=None)  # a result may take more than the default 5 s
-broker.add_middleware(Results(backend=RedisBackend(client=results)))
+jobs = Redis.from_pool(BlockingConnectionPool.from_url(URL))
+broker = RedisBroker(client=jobs, maintenance_chance=100_000)  # look for dead workers in 10 % of calls, not 0.1 %
+# A result may take more than the default 5 s, and each wait for one occupies a connection.
+pool = BlockingConnectionPool.from_url(URL, socket_timeout=None, timeout=None, max_connections=100)
+broker.add_middleware(Results(backend=RedisBackend(client=Redis.from_pool(pool))))
 dramatiq.set_broker(broker)
 actor = dramatiq.actor(work, store_results=True, min_backoff=500)
 

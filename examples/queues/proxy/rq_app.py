@@ -4,12 +4,14 @@ import os
 from datetime import timedelta
 
 from myapp import work
-from redis import Redis
+from redis import BlockingConnectionPool, Redis
 from rq import Queue, Retry
 from rq.job import Job
 
 REDIS_URL = URL = os.environ["REDIS_URL"]  # `rq worker --config` reads REDIS_URL.
-queue = Queue(connection=Redis.from_url(URL, socket_timeout=None))  # a result may take more than the default 5 s
+# A result may take more than the default 5 s, and each wait for one occupies a connection.
+pool = BlockingConnectionPool.from_url(URL, socket_timeout=None, timeout=None, max_connections=100)
+queue = Queue(connection=Redis.from_pool(pool))
 retry = Retry(max=5)  # without it, an interrupted job counts as failed
 
 

@@ -38,8 +38,8 @@ def keywords(code):
     ("library", "names"),
     [
         ("celery", ["task_acks_late", "task_reject_on_worker_lost", "broker_transport_options"]),
-        ("rq", ["max", "socket_timeout"]),
-        ("dramatiq", ["maintenance_chance", "socket_timeout"]),
+        ("rq", ["max", "socket_timeout", "timeout", "max_connections", "connection"]),
+        ("dramatiq", ["maintenance_chance", "socket_timeout", "timeout", "max_connections", "client"]),
     ],
 )
 def test_the_settings_in_the_guide_are_those_of_the_recipes(library, names):
