@@ -7,11 +7,12 @@ curl -X POST -c cookies localhost:5000/login/alan
 curl -X POST -c cookies localhost:5000/login/ada
 curl -X POST -b cookies localhost:5000/pages/home/visits
 curl -X POST -b cookies localhost:5000/pages/home/ratings/5
-curl -X POST -b cookies localhost:5000/transfers/alan/30
+curl -X POST -b cookies -H 'Idempotency-Key: rent-may' localhost:5000/transfers/alan/30    # a repeat moves nothing
 curl -b cookies 'localhost:5000/balances?user=ada&user=alan'
 ./run.sh retinue put flags/maintenance true --json-value --ttl 30    # refuses transfers for 30 s
 
-No call has a loop for failovers: the client repeats it, and the cluster applies it once.
+No call has a loop for failovers: the client repeats it, and the cluster applies it once. A longer outage gives the
+status 503. The caller then sends a transfer again with the same id, to any process, until it gets 204 or 409.
 """
 
 import os
@@ -28,6 +29,8 @@ from retinue.errors import BadRequest, ConditionFailed, InvalidValue, RetinueErr
 
 NODES = os.environ.get("RETINUE_URL", "127.0.0.1:8000,127.0.0.1:8001,127.0.0.1:8002")
 FIRST_BALANCE = 100
+PAYMENT_TTL = timedelta(days=30)
+"""How long a payment's id is remembered. A later repeat moves the money again."""
 
 
 @dataclass
@@ -101,20 +104,26 @@ class Service:
         accounts = self._client.get_many([f"accounts/{user}" for user in users], type=int)
         return {user: account.value for user, account in zip(users, accounts, strict=True) if account}
 
-    def transfer(self, payer: str, payee: str, amount: int) -> None:
-        """Move money between two accounts. Raises `Refused`."""
+    def transfer(self, payment_id: str, payer: str, payee: str, amount: int) -> None:
+        """Move money between two accounts, unless the payer has made this payment already. Raises `Refused`."""
         if payer == payee or amount < 1:
             raise Refused("A transfer needs another user and an amount of at least 1.")
+        record, payment = f"payments/{payer}/{payment_id}", {"payee": payee, "amount": amount}
         while True:
-            source, target = self._client.get_many([f"accounts/{payer}", f"accounts/{payee}"], type=int)
+            paid, source, target = self._client.get_many([record, f"accounts/{payer}", f"accounts/{payee}"])
+            if paid and paid.value == payment:
+                return
+            if paid:
+                raise Refused(f"The id {payment_id!r} belongs to another payment: give each payment its own id.")
             if source is None or target is None:
                 raise Refused("Both users need an account.")
             if source.value < amount:
                 raise Refused(f"The balance is only {source.value}.")
-            with suppress(ConditionFailed):  # Another transfer has changed an account: read both again.
+            with suppress(ConditionFailed):  # Another transfer came first, perhaps this very payment: read again.
                 self._client.batch(
-                    {source.key: source.value - amount, target.key: target.value + amount},
-                    if_versions={source.key: source.version, target.key: target.version},
+                    {record: payment, source.key: source.value - amount, target.key: target.value + amount},
+                    if_versions={record: 0, source.key: source.version, target.key: target.version},
+                    ttl={record: PAYMENT_TTL},
                 )
                 return
 
@@ -161,10 +170,12 @@ def create_app(service: Service | None = None) -> Flask:
     @app.post("/transfers/<payee>/<int:amount>")
     def transfer(payee: str, amount: int) -> Response:
         payer = admitted_user()
+        if not (payment_id := request.headers.get("Idempotency-Key")):
+            abort(400, "A transfer needs an id: send it in the header Idempotency-Key, and keep it for each repeat.")
         if service.is_on("maintenance"):
             abort(503, "Transfers are closed for maintenance.")
         try:
-            service.transfer(payer, payee, amount)
+            service.transfer(payment_id, payer, payee, amount)
         except Refused as refusal:
             abort(409, str(refusal))
         return Response(status=204)
@@ -181,6 +192,7 @@ def create_app(service: Service | None = None) -> Flask:
     @app.errorhandler(RetinueError)
     def report_failure(error: RetinueError) -> tuple[Response, int]:
         app.logger.error("The store has failed: %s", error)
-        return jsonify(error="The store has failed.", outcome=error.outcome), 503
+        # `error.outcome` describes only one call, and says nothing about an earlier request for the same payment.
+        return jsonify(error="The store has failed, and the request may have taken effect."), 503
 
     return app

@@ -6,6 +6,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import cycle, islice
+from uuid import uuid4
 
 import pytest
 
@@ -22,6 +23,10 @@ def logged_in(app, user):
     browser = app.test_client()
     assert browser.post(f"/login/{user}").json == {"user": user}
     return browser
+
+
+def transfer(browser, path, payment_id=None):
+    return browser.post(f"/transfers/{path}", headers={"Idempotency-Key": payment_id or uuid4().hex}).status_code
 
 
 @pytest.fixture
@@ -47,10 +52,20 @@ def test_each_user_has_a_rate_limit_that_expires(app, retinue_node):
 def test_a_transfer_needs_money_another_account_and_no_maintenance(app, retinue_node):
     ada, _ = logged_in(app, "ada"), logged_in(app, "alan")
     paths = "alan/70", "alan/70", "alan/0", "ada/1", "nobody/1"
-    assert [ada.post(f"/transfers/{path}").status_code for path in paths] == [204, 409, 409, 409, 409]
+    assert [transfer(ada, path) for path in paths] == [204, 409, 409, 409, 409]
     retinue_node.client().put("flags/maintenance", True)
-    assert ada.post("/transfers/alan/1").status_code == 503
+    assert transfer(ada, "alan/1") == 503
     assert logged_in(app, "ada").get("/balances?user=ada&user=nobody&user=alan").json == {"ada": 30, "alan": 170}
+
+
+def test_a_transfer_needs_an_id_which_names_one_payment_of_its_payer(app, retinue_node):
+    ada, alan = logged_in(app, "ada"), logged_in(app, "alan")
+    assert ada.post("/transfers/alan/1").status_code == 400
+    assert [transfer(ada, path, "rent") for path in ("alan/100", "alan/100", "alan/99")] == [204, 204, 409]
+    assert transfer(alan, "ada/5", "rent") == 204
+    assert ada.get("/balances?user=ada&user=alan").json == {"ada": 5, "alan": 195}
+    stored = retinue_node.client().get_many(["payments/ada/rent", "accounts/ada", "accounts/alan"])
+    assert [item.expires_ms is not None for item in stored] == [True, False, False]
 
 
 def test_bad_input_differs_from_a_failure_of_the_store(retinue_node):
@@ -94,7 +109,8 @@ class Visitor:
 
     def transfer(self):
         payee, amount = self.rng.choice(USERS), self.rng.randint(1, 30)
-        if self.send("POST", f"/transfers/{payee}/{amount}", expected=(204, 409)).status_code == 204:
+        headers = {"Idempotency-Key": uuid4().hex}
+        if self.send("POST", f"/transfers/{payee}/{amount}", expected=(204, 409), headers=headers).status_code == 204:
             self.gains[self.user] -= amount
             self.gains[payee] += amount
 
