@@ -107,7 +107,7 @@ def create_app(redis_url):
 
 
 def test_the_fixture_the_marker_and_the_logs(run_pytest, tmp_path):
-    (tmp_path / "test_suite.py").write_text(SUITE + program("docs/python.md", "session-fixture"))
+    (tmp_path / "test_suite.py").write_text(SUITE + program("docs/reference/python.md", "session-fixture"))
     output, _ = run_pytest().communicate()
     assert "1 failed, 9 passed, 1 error" in output
     assert "The marker retinue takes keywords" in output
