@@ -1,13 +1,17 @@
 """The redis-py recipes for the proxy, when a fault holds up more commands than redis-py's default pool allows."""
 
 import asyncio
+import json
+import re
+import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import dramatiq
 import pytest
 
-from tests.manual import code_blocks, marked_part
+from tests.manual import code_blocks, marked_part, read_page
 
 pytestmark = pytest.mark.retinue(failover_ms=400)
 CALLERS = 150
@@ -78,3 +82,26 @@ def test_dramatiq_enqueues_from_many_threads(retinue_cluster, recipe):
     with names["jobs"] as jobs:
         call_during_a_failover(retinue_cluster, lambda: names["greet"].send("Ada"))
         assert jobs.llen("dramatiq:default") == CALLERS
+
+
+DJANGO_REDIS = """
+import json, os, signal, sys
+from concurrent.futures import ThreadPoolExecutor
+from django.conf import settings
+from django.core.cache import cache
+
+url, options, leader, callers = json.loads(sys.argv[1])
+default = {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": url, "OPTIONS": options}
+settings.configure(CACHES={"default": default})
+cache.set("visits", 0)
+os.kill(leader, signal.SIGSTOP)
+with ThreadPoolExecutor(callers) as pool:
+    print(max(pool.map(lambda _: cache.incr("visits"), range(callers))))
+"""
+
+
+@pytest.mark.slow
+def test_django_redis_counts_in_many_threads_with_the_setting_of_the_manual(retinue_cluster):
+    options = dict(re.findall(r'"(CONNECTION_POOL_CLASS)": "(.*?)"', read_page("docs/reference/redis.md")))
+    arguments = json.dumps([retinue_cluster.proxy_url, options, retinue_cluster.leader.pid, CALLERS])
+    assert int(subprocess.check_output([sys.executable, "-c", DJANGO_REDIS, arguments], timeout=60)) == CALLERS
