@@ -61,6 +61,15 @@ class TimedRetry(Retry):
 class Leader(redis.Redis):
     """A client that divides a long wait into short ones, so that a wait never runs into the socket's timeout."""
 
+    def xread(self, streams: Any, *args: Any, **options: Any) -> Any:
+        """Read streams. The id `$` becomes the present last id, so that no entry falls between two short waits."""
+        last_ids = {key: self._last_id(key) if last in ("$", b"$") else last for key, last in streams.items()}
+        return super().xread(last_ids, *args, **options)
+
+    def _last_id(self, key: Any) -> Any:
+        newest: Any = self.xrevrange(key, count=1)
+        return newest[0][0] if newest else "0-0"
+
     def execute_command(self, *args: Any, **options: Any) -> Any:
         """Send a command. A blocking command is repeated until it has a result, or its own timeout has passed."""
         if args[0] in {"BLPOP", "BRPOP", "BRPOPLPUSH", "BLMOVE", "BZPOPMIN", "BZPOPMAX"}:

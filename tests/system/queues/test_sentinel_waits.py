@@ -69,6 +69,21 @@ def test_waits_without_a_timeout_get_their_results_past_a_silent_leader(retinue_
         assert list(results) == [*map(str.encode, keys[:-1]), b""]
 
 
+def test_a_wait_for_new_entries_misses_none_between_its_parts(store):
+    client = store["leader"]
+    client.xadd("events", {"age": "old"})
+    parse_response, added = client.parse_response, []
+
+    def add_after_an_empty_part(connection, command, **options):
+        reply = parse_response(connection, command, **options)
+        if command == "XREAD" and not added:
+            added.append(client.xadd("events", {"age": "new"}))
+        return reply
+
+    client.parse_response = add_after_an_empty_part
+    assert client.xread({"events": "$", "absent": "$"}, block=5000) == [[b"events", [(added[0], {b"age": b"new"})]]]
+
+
 @pytest.mark.timeout(30)
 def test_retries_end_although_each_attempt_times_out(retinue_cluster, store):
     """A hundred attempts would take longer than the test may."""
