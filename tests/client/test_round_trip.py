@@ -83,6 +83,12 @@ class Positive:
         assert self.number > 0
 
 
+@dataclass
+class Guarded:
+    def __post_init__(self):
+        self.lock = threading.Lock()
+
+
 class Color(enum.Enum):
     RED = (255, 0, 0)
 
@@ -106,21 +112,21 @@ def no_longer_positive():
 @pytest.mark.parametrize(
     ("value", "cause"),
     [
-        (Price(3), "Price.amount would read back with another value: let no `__post_init__`"),
+        (Price(3), "Price.amount would read back with another value, because each read runs `__post_init__`"),
         (Invitation(), "Invitation.code would read back with another value"),
         (box(list[Parcel], [InsuredParcel(1, 2)]), "Box.part.0 would read back as Parcel, not as InsuredParcel"),
         (box(set[Parcel], {InsuredParcel(1, 2)}), "Box.part would read back with another value"),
-        (Admin("ada", 3), "Admin.level would be lost: declare it as a field"),
+        (Admin("ada", 3), "Admin.level would not read back: declare it as a field"),
         (Key("x"), "Key._secret would read back with another value"),
         (box(dict, {"salt": b"x"}), "Box.part.salt would read back as str, not as bytes"),
         (box(Any, [AT]), "Box.part.0 would read back as str, not as datetime"),
         (box(dict, {7: "x"}), "Box.part.0.0 would read back as str, not as int"),
         (box(list[int], (1,)), "Box.part would read back as list, not as tuple"),
         (box(list[float | None], [float("inf")]), "Box.part.0 is inf, which JSON lacks"),
-        (box(User | Parcel, User("ada")), "Box.part could not be read back .*give each field an annotation"),
+        (box(User | Parcel, User("ada")), "Box.part could not be read back .*give it an annotation"),
         (box(UUID | str, "x"), "Box.part could not be read back"),
         (box(Counter[str], Counter("a")), "Box.part could not be read back"),
-        (box(str, None), "Box.part could not be read back .*Expected `str`, got `null`"),
+        (box(str, None), "Box.part could not be read back .*Expected `str`, got `null`.*give it a value"),
         (box(date, AT), "Box.part could not be read back"),
         (box(User, User(Path())), "Box.part.name could not be read back .*PosixPath"),
         (Bill(1), "Bill.total could not be read back .*'Decimal' is not defined"),
@@ -129,6 +135,8 @@ def no_longer_positive():
         (Color.RED, "Color"),
         (AT.replace(tzinfo=timezone(timedelta(seconds=20))), "datetime would read back with another value"),
         (Page([Price(3)]), "amount would read back with another value"),
+        (Page([float("nan")]), "Page.items.0 is nan"),
+        (Guarded(), "Guarded.lock would not read back: .*private attribute"),
         (Page([], extra=AT), "Page.extra would read back as str"),
     ],
 )
@@ -140,8 +148,9 @@ def test_a_value_that_would_change_is_refused_by_every_write(client, value, caus
     ):
         with pytest.raises(BadRequest, match=f"key 'k' cannot be stored.*{cause}"):
             write()
-    with pytest.raises(BadRequest, match="'k'"):
-        client.update("k", lambda _: value, type=type(value))
+    value_type = Page[type(value.items[0])] if isinstance(value, Page) and value.items else type(value)
+    with pytest.raises(BadRequest, match=f"key 'k' has returned.*{cause}"):
+        client.update("k", lambda _: value, type=value_type)
     assert not client.scan()
 
 
@@ -156,9 +165,7 @@ def test_a_named_tuple_is_checked_by_its_annotations(client):
     assert client.get("k", type=Row).value == Row(Parcel(1))
 
 
-def test_the_cure_of_the_error_stores_plain_json(client):
-    with pytest.raises(BadRequest, match=r"msgspec\.to_builtins\(value\)"):
-        client.put("k", Price(3))
+def test_the_upgrade_step_stores_plain_json(client):
     client.put("k", msgspec.to_builtins(Price(3)))
     assert client.get("k").value == {"amount": 300}
 
@@ -186,6 +193,11 @@ class Entity:
     name: str
 
 
+@dataclass
+class Group[T]:
+    members: set[T]
+
+
 class OwnUuid(UUID):
     pass
 
@@ -199,6 +211,7 @@ class OwnUuid(UUID):
         (Key(), Key),
         (Page([User("ada")]), Page[User]),
         (Page([{"at": [AT]}]), Page[dict[str, list[datetime]]]),
+        (Group({UUID(int=1)}), Group[UUID]),
         (Page([1], extra={"a": [None]}), Page[int]),
     ],
 )

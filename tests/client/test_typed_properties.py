@@ -8,7 +8,7 @@ from collections import Counter
 import pydantic
 import pytest
 
-from retinue.errors import BadRequest
+from retinue.errors import BadRequest, WrongType
 from tests.client.shapes import Container, Record, random_record
 from tests.selection import IS_LONG
 
@@ -73,3 +73,26 @@ def test_an_update_of_one_field_leaves_every_other_field_as_it_was(client):
 
         client.update("k", change, type=shape.annotation)
         assert json.dumps(client.get("k").value) == json.dumps(expected), seed
+
+
+def test_an_update_of_a_deep_copy_is_refused_or_leaves_every_other_field_as_it_was(client):
+    refused = 0
+    for seed in SEEDS:
+        rng = random.Random(seed)
+        shape = random_record(rng, has_traps=False)
+        client.put("k", stored := shape.document(rng))
+        expected = copy.deepcopy(stored)
+
+        def change(value, rng=rng, shape=shape, expected=expected):
+            value = copy.deepcopy(value)
+            part, record, fields = rng.choice(shape.records(value, expected))
+            record.visit_count += 1
+            fields[part.spell("visit_count")] += 1
+            return value
+
+        try:
+            client.update("k", change, type=shape.annotation)
+        except WrongType:
+            refused, expected = refused + 1, stored
+        assert json.dumps(client.get("k").value) == json.dumps(expected), seed
+    assert refused < len(SEEDS) / 4

@@ -2,13 +2,14 @@
 
 import copy
 import json
-from collections import deque
+from collections import OrderedDict, deque
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from decimal import Decimal
 from typing import Any, TypedDict
 from uuid import UUID, uuid4
 
+import attrs
 import msgspec
 import pydantic
 import pytest
@@ -68,6 +69,10 @@ class Profile(pydantic.BaseModel, alias_generator=to_camel, validate_by_name=Tru
     old_friends: list[Profile] = []
 
 
+class CamelTag(pydantic.BaseModel, alias_generator=to_camel, frozen=True):
+    tag_name: str
+
+
 def updated(client, stored, value_type, function):
     """The JSON after an update, whose result must be what a read gives."""
     client.put("k", stored)
@@ -121,13 +126,22 @@ def test_json_that_a_redis_client_has_stored_stays_text_with_all_its_digits(clie
     assert updated(client, form(text), Line, lambda line: replace(line, count=2)) == form(text.replace(":1,", ":2,"))
 
 
-def test_a_default_that_differs_in_each_read_is_stored(client):
-    @dataclass
-    class Visit:
-        count: int
-        id: UUID = field(default_factory=uuid4)
+@pytest.mark.parametrize(
+    ("define", "default"),
+    [
+        (dataclass, lambda factory: field(default_factory=factory)),
+        (attrs.define, attrs.Factory),
+        (pydantic.dataclasses.dataclass, lambda factory: pydantic.Field(default_factory=factory)),
+        (None, lambda factory: msgspec.field(default_factory=factory)),
+    ],
+)
+def test_a_default_that_may_differ_in_the_next_read_is_stored(client, define, default):
+    class Visit(*[] if define else [msgspec.Struct]):
+        id: UUID = default(uuid4)
+        day: str = default(lambda: "today")
+        pages: list[str] = default(list)
 
-    assert updated(client, {"count": 1}, Visit, lambda visit: replace(visit, count=2)).keys() == {"count", "id"}
+    assert updated(client, {"x": 1}, define(Visit) if define else Visit, lambda same: same).keys() == {"x", "id", "day"}
 
 
 def test_a_secret_that_the_function_leaves_alone_stays(client):
@@ -145,6 +159,13 @@ def test_a_secret_that_the_function_leaves_alone_stays(client):
 
 A, B = {"sku": "a", "color": "red"}, {"sku": "b", "color": "blue"}
 NEW = {"sku": "new", "count": 1}
+
+
+def last_used_x(lines):
+    ordered = OrderedDict(lines)
+    ordered.move_to_end("x")
+    ordered["x"].count = 2
+    return ordered
 
 
 @pytest.mark.parametrize(
@@ -181,12 +202,18 @@ def test_elements_that_differ_only_in_unknown_fields_are_told_apart(client):
         ([{"sku": "x"}, A], list[Line], lambda lines: [replace(lines[1], count=2)], "1.color"),
         ([{"gift": A}], list[Order], lambda _: [Order(gift=Line("other"))], "0.gift.color"),
         ([{"name": "a", "color": "red"}], set[Tag], lambda _: {Tag("b")}, r"\*.color"),
+        ([{"name": "a", "parent": None, "x": 1}], set[Tag], lambda _: set(), r"\*.x"),
         (["Pair", 1, 2], Pair, lambda _: Pair(5), "2"),
+        ({"lines": [A]}, Order, lambda it: Order(shipped=[replace(it.lines[0])]), "lines.0.color"),
+        ({"lines": [B], "gift": A}, Order, lambda it: Order(gift=replace(it.lines[0])), "lines.0.color"),
+        ({"gift": A}, Order, lambda it: Order([it.gift], gift=Line("new")), "gift.color"),
+        ({"x": A}, dict[str, Line], lambda it: {"z": replace(it["x"], sku="z")}, "x.color"),
+        ([{"name": "a", "age": 3}], list[Named], lambda it: [it[0] | {"name": "b"}], "0.age"),
     ],
 )
-def test_an_update_does_not_guess_whether_a_new_element_is_a_copy(client, stored, value_type, function, path):
+def test_an_update_does_not_guess_whether_a_new_object_is_a_copy(client, stored, value_type, function, path):
     client.put("k", stored)
-    with pytest.raises(WrongType, match=rf"'k' has the field `\$\.{path}`.*in place"):
+    with pytest.raises(WrongType, match=rf"'k' has the field `\$\.{path}`.*the object itself"):
         client.update("k", function, type=value_type)
     assert client.get("k").value == stored
 
@@ -203,6 +230,20 @@ def test_an_update_does_not_guess_whether_a_new_element_is_a_copy(client, stored
         ({NANOSECONDS: 1}, dict[datetime, int], lambda it: dict.fromkeys(it, 2), {NANOSECONDS: 2}),
         ({"name": "a", "age": 3}, Named, lambda it: it | {"name": "b"}, {"name": "b", "age": 3}),
         ([1.5, 19.99], list[Decimal], lambda it: [*it[1:], Decimal(2)], [19.99, "2"]),
+        (
+            {"x": {"name": "a", "age": 3}, "y": {"name": "b"}},
+            dict[str, Named],
+            lambda it: {"y": it["y"]},
+            {"y": {"name": "b"}},
+        ),
+        ({"x": A, "y": B}, dict[str, Line], last_used_x, {"x": A | {"count": 2}, "y": B}),
+        (
+            {"tags": [{"name": "b"}, {"name": "a"}], "x": 1},
+            SortedTags,
+            in_place(lambda it: it.tags.pop(0)),
+            {"tags": [{"name": "b", "parent": None}], "x": 1},
+        ),
+        ([{"tagName": "a"}], set[CamelTag], lambda _: {CamelTag(tagName="b")}, [{"tagName": "b"}]),
         ([3, 1, 2], set[int], lambda it: it - {1, 2}, [3]),
         ({"type": "Sparse", "pageSize": 5, "x": 1}, Sparse, lambda _: Sparse(), {"type": "Sparse", "x": 1}),
         ({"type": "Sparse", "x": 1}, Sparse | Other, lambda _: Other(), {"type": "Other"}),
@@ -214,6 +255,13 @@ def test_an_update_does_not_guess_whether_a_new_element_is_a_copy(client, stored
 )
 def test_a_change_is_written(client, stored, value_type, function, expected):
     assert repr(updated(client, stored, value_type, function)) == repr(expected)
+
+
+def test_a_list_that_its_class_has_sorted_loses_no_unknown_field(client):
+    client.put("k", stored := {"tags": [{"name": "b", "x": 1}, {"name": "a"}]})
+    with pytest.raises(BadRequest, match=r"SortedTags\.tags\.0\.name would read back"):
+        client.update("k", in_place(lambda it: it.tags.pop(0)), type=SortedTags)
+    assert client.get("k").value == stored
 
 
 def test_a_model_keeps_the_names_under_which_it_is_stored(client):
@@ -246,6 +294,18 @@ def test_a_stored_computed_field_follows_its_model(client):
     assert updated(client, {"login": "ada"}, User, rename) == {"login": "bob"}
 
 
+def test_a_stored_computed_field_follows_its_dataclass(client):
+    @pydantic.dataclasses.dataclass
+    class Square:
+        side: int
+
+        @pydantic.computed_field
+        def area(self) -> int:
+            return self.side**2
+
+    assert updated(client, {"side": 1, "area": 1}, Square, lambda _: Square(3)) == {"side": 3, "area": 9}
+
+
 # --- results that do not fit ---
 
 
@@ -259,7 +319,7 @@ class GiftLine(Line):
     [
         ("2", int, "would read back as int, not as str"),
         (GiftLine("a"), Line, "would read back as Line, not as GiftLine"),
-        ({"name": "a", "age": 3}, Named, r"dict\.age would be lost"),
+        ({"name": "a", "age": 3}, Named, r"dict\.age would not read back"),
         (Line("a", "many"), Line, r"Line\.count could not be read back"),
         (object(), Line, "an object of type object"),
     ],

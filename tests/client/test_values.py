@@ -212,7 +212,7 @@ def test_pydantic_validates_its_dataclass_in_any_place(client, pydantic, place):
 
 @pytest.mark.full
 def test_a_pydantic_dataclass_is_written_by_pydantic_or_refused(client, pydantic):
-    @pydantic.dataclasses.dataclass
+    @pydantic.dataclasses.dataclass(config={"ser_json_bytes": "base64", "val_json_bytes": "base64"})
     class Site:
         url: pydantic.AnyUrl
         salt: bytes
@@ -220,12 +220,36 @@ def test_a_pydantic_dataclass_is_written_by_pydantic_or_refused(client, pydantic
     class Outer(msgspec.Struct):
         site: Site
 
-    site = Site("https://example.org", b"abcd")
-    client.put("k", site)
-    assert client.get("k", type=Site).value == site
+    site = Site("https://example.org", b"\xff\xfe")
+    for stored in site, {"url": "https://example.org", "salt": msgspec.to_builtins(site.salt)}:
+        client.put("k", stored)
+        assert client.get("k", type=Site).value == site
     for call in lambda: client.put("k", Outer(site)), lambda: client.get("k", type=Outer):
         with pytest.raises(BadRequest, match="pydantic must support all its parts"):
             call()
+
+
+@pytest.mark.full
+def test_pydantic_never_takes_stored_base64_for_the_bytes_themselves(client, pydantic):
+    @pydantic.dataclasses.dataclass
+    class Token:
+        data: bytes
+
+    @pydantic.dataclasses.dataclass
+    class Empty:
+        pass
+
+    @dataclass
+    class Outer:
+        data: bytes
+        empty: Empty | None = None
+
+    client.put("k", {"data": msgspec.to_builtins(b"abc")})
+    for value_type in Token, Outer:
+        with pytest.raises(BadRequest, match='val_json_bytes to "base64"'):
+            client.get("k", type=value_type)
+        with pytest.raises(BadRequest, match='val_json_bytes to "base64"'):
+            client.put("k", value_type(b"abc"))
 
 
 @pytest.mark.full

@@ -8,7 +8,8 @@ has their reads, `writing.py` their writes, and `updating.py` and `turns.py` the
 `retries.py` has leader discovery and failover, and `session.py` the session token.
 `arguments.py` validates arguments, and `results.py` has the result types.
 `values.py` encodes and decodes values, with `conversion.py` for typed ones and `parts.py` for their fields.
-`round_trip.py` checks each typed write, and `typed_update.py` and `merging.py` keep what an update has not changed.
+`round_trip.py` checks each typed write. `typed_update.py`, `origins.py` and `merging.py` keep what an update has not
+changed.
 `locks.py` has `Lock` and `AsyncLock`, and `lease.py` their protocol.
 `blocking_pool.py` and `pool.py` are the two transports, which share the HTTP code in `wire.py`.
 An exception of the application may strike at any line: read `interruptions.py` before you write an `except` clause.

@@ -4,7 +4,7 @@ An unsupported type raises one of `UNSUPPORTED`, and JSON that does not fit a ty
 """
 
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any
 
@@ -77,8 +77,13 @@ def _adapter(value_type: Any) -> Any:
 
     msgspec has no hook for such a class. It would take it for a plain dataclass, and skip its rules and defaults.
     """
-    if not _has_pydantic_dataclass(value_type, set()):
+    if not any(hasattr(each, "__is_pydantic_dataclass__") for each in _named_types(value_type, set())):
         return None
+    if not {bytes, bytearray}.isdisjoint(_named_types(value_type, set(), skips=_has_base64)):
+        raise TypeError(  # msgspec stores base64, which pydantic would take for the bytes themselves.
+            "with a pydantic dataclass, bytes must be in such a class, and its config must set ser_json_bytes and "
+            'val_json_bytes to "base64"'
+        )
     import pydantic  # It is installed, because the program has such a class.
 
     try:
@@ -88,18 +93,21 @@ def _adapter(value_type: Any) -> Any:
         raise TypeError("it has a pydantic dataclass, so pydantic must support all its parts") from error
 
 
-def _has_pydantic_dataclass(annotation: Any, seen: set[object]) -> bool:
-    parts: list[Any]
+def _has_base64(named: object) -> bool:
+    return bool(getattr(named, "__pydantic_config__", {}).get("val_json_bytes") == "base64")
+
+
+def _named_types(annotation: Any, seen: set[object], skips: Callable[[object], bool] | None = None) -> Iterator[object]:
+    """The classes and aliases in an annotation at any depth, but none within a model, or within one that it `skips`."""
+    parts: list[Any] = []
     if (origin := typing.get_origin(annotation)) is not None:
         parts = [origin, *typing.get_args(annotation)]
-    elif not isinstance(annotation, type | typing.TypeAliasType | typing.NewType) or annotation in seen:
-        return False
-    else:
+    elif isinstance(annotation, type | typing.TypeAliasType | typing.NewType) and annotation not in seen:
         seen.add(annotation)
-        if hasattr(annotation, "__is_pydantic_dataclass__"):
-            return True
-        parts = _types_in(annotation)
-    return any(_has_pydantic_dataclass(part, seen) for part in parts)
+        yield annotation
+        parts = [] if skips is not None and skips(annotation) else _types_in(annotation)
+    for part in parts:
+        yield from _named_types(part, seen, skips)
 
 
 def _types_in(named: Any) -> list[Any]:

@@ -5,165 +5,101 @@ and times. So the value's JSON from before the function is compared with that fr
 are applied to the stored JSON.
 
 An object that the function keeps or moves takes its stored JSON along. A new object, such as a changed copy, takes that
-of the object whose field or key it has got. A position in a list does not identify an object in that way.
+of the object whose field or key it has got. A copy in any other place cannot be told from an unrelated object. So an
+update is refused if it drops an object with unknown fields, and makes a new one of that class. It is also refused if
+it moves such an object, and puts a new one in its place.
 """
 
 from collections import defaultdict, deque
-from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
 
-from retinue.client.parts import aliases_of, computed_fields, is_mapping, is_set, named_parts, numbered_parts
+from retinue.client.origins import CONTAINERS, Origin, StoredDocument
+from retinue.client.parts import (
+    aliases_of,
+    computed_fields,
+    is_mapping,
+    is_set,
+    named_parts,
+    numbered_parts,
+)
 
-_CONTAINERS = (dict, list)
-
-_text = msgspec.json.encode
-"""JSON is compared as text, because `==` takes `True` for 1."""
+_encoded = msgspec.json.encode
+"""JSON is compared in its encoded form, because `==` takes `True` for 1."""
 
 
 class UnknownFieldError(Exception):
-    """The function may have replaced an element of a list or a set by a copy, which lacks the stored field `path`."""
+    """It is not known whether a new object is a copy of the one with the stored field `path`, which its type lacks."""
 
     def __init__(self, path: str) -> None:
         super().__init__(path)
         self.path = path
 
 
-@dataclass(eq=False, slots=True)
-class _Origin:
-    """A JSON object or array of the stored document, and what was read from it."""
-
-    stored: Any
-    before: Any
-    """The JSON of `value` before the function has got it."""
-    value: object = None
-    """The object that was read; `None` if a serializer hides it."""
-    parts: dict[str | int, _Origin] = field(default_factory=dict)
-    """The origins of the objects and arrays in `before`, by name or position."""
-    names: dict[str, str] = field(default_factory=dict)
-    """The name in `stored` of each field that is stored."""
-    unknown: str | None = None
-    """The path of a stored field that `value` itself lacks."""
-    is_paired: bool = True
-    """Whether it is known which stored part has become which part of `value`."""
-
-    def lost_field(self, kept: set[_Origin]) -> str | None:
-        """The path of an unknown field that is lost if only the origins in `kept` are written."""
-        if self in kept:
-            return None
-        return self.unknown or next(filter(None, (part.lost_field(kept) for part in self.parts.values())), None)
-
-
-class StoredDocument:
-    """A stored JSON object or array, the typed `value` that was read from it, and that value's JSON `before`.
-
-    Create it before the function gets the value. `stored` must share no part with the value.
-    """
-
-    def __init__(self, stored: object, value: object, before: object) -> None:
-        self.origins: dict[int, _Origin] = {}
-        """The origin of each object of the value, by its `id`."""
-        self.uses_aliases = False
-        self.root = self._trace(stored, value, before, "$")
-
-    def merged(self, value: object, after: object, *, with_defaults: bool) -> object:
-        """The stored JSON with the changes that lead to `value`, whose JSON is `after`. Raises `UnknownFieldError`.
-
-        A field that is not stored and still has its default is written only `with_defaults`.
-        """
-        merge = _Merge(self, with_defaults=with_defaults)
-        result = merge.part(self.root, value, after)
-        for origin in merge.replaced:
-            if path := origin.lost_field(merge.kept):
-                raise UnknownFieldError(path)
-        return result
-
-    def _trace(self, stored: Any, value: object, before: Any, path: str) -> _Origin:
-        origin = _Origin(stored, before, value)
-        if value is not None:
-            self.origins[id(value)] = origin
-        are_lists = isinstance(stored, list) and isinstance(before, list) and not is_set(value)
-        if isinstance(stored, dict) and isinstance(before, dict):
-            self._trace_fields(origin, path)
-        elif are_lists and len(stored) == len(before):
-            for index, element in enumerate(numbered_parts(value, before)):
-                if isinstance(before[index], _CONTAINERS):
-                    origin.parts[index] = self._trace(stored[index], element, before[index], f"{path}.{index}")
-        else:
-            origin.is_paired = False
-            if are_lists and len(stored) > len(before):
-                origin.unknown = f"{path}.{len(before)}"
-            elif unknown := _names_in(stored) - _names_in(before):
-                origin.unknown = f"{path}.*.{min(unknown)}"
-        return origin
-
-    def _trace_fields(self, origin: _Origin, path: str) -> None:
-        stored, before, names = origin.stored, origin.before, origin.names
-        parts, aliases = named_parts(origin.value, before), aliases_of(origin.value)
-        for name in before.keys() | parts.keys():
-            for candidate in (*aliases.get(name, ()), name):
-                if candidate in stored:
-                    names[name] = candidate
-                    self.uses_aliases |= candidate != name
-                    break
-        if len(names) < len(stored):
-            known = {*names.values(), *computed_fields(origin.value)}
-            others = [name for name in stored if name not in known]
-            respelt = [name for name in before if name not in names]
-            if is_mapping(origin.value) and len(respelt) == len(others):  # Keys such as times keep their order.
-                names.update(zip(respelt, others, strict=True))
-            elif others:
-                origin.unknown = f"{path}.{others[0]}"
-        for name, part in before.items():
-            if isinstance(part, _CONTAINERS) and name in names:
-                origin.parts[name] = self._trace(stored[names[name]], parts.get(name), part, f"{path}.{names[name]}")
+def merged(document: StoredDocument, value: object, after: object) -> object:
+    """The stored JSON with the changes that lead to `value`, whose JSON is `after`. Raises `UnknownFieldError`."""
+    merge = _Merge(document)
+    result = merge.part(document.root, value, after)
+    for origin in document.root.with_unknown_fields(merge.whole):
+        may_have_copy = not merge.new_kinds.isdisjoint(_kinds(origin.value, origin.before))
+        if origin in merge.rewritten or (may_have_copy and origin not in merge.kept):
+            raise UnknownFieldError(origin.unknown)
+    if shared := [origin.unknown for origin in merge.surviving & merge.inherited if origin.unknown]:
+        raise UnknownFieldError(min(shared))
+    return result
 
 
 class _Merge:
     """One application of a function's changes to a `StoredDocument`."""
 
-    def __init__(self, document: StoredDocument, *, with_defaults: bool) -> None:
-        self._document, self._with_defaults = document, with_defaults
-        self.kept: set[_Origin] = set()
-        """The origins that the result has."""
-        self.replaced: list[_Origin] = []
-        """The origins that have left a list or a set which has got a new object. That may be a changed copy."""
+    def __init__(self, document: StoredDocument) -> None:
+        self._document = document
+        self.whole: set[Origin] = set()
+        """The origins that the result has unchanged."""
+        self.kept: set[Origin] = set()
+        """The origins that the result has with changes."""
+        self.surviving: set[Origin] = set()
+        """The origins whose own objects are in the result."""
+        self.inherited: set[Origin] = set()
+        """The origins that a new object with other data has taken."""
+        self.rewritten: set[Origin] = set()
+        """The origins that have changed, and whose stored JSON could not be used."""
+        self.new_kinds: set[tuple[type, str]] = set()
+        """The `_kinds` of the objects that the function has made, except for its result itself."""
 
-    def part(self, place: _Origin | None, value: object, after: Any) -> object:
+    def part(self, place: Origin | None, value: object, after: Any) -> object:
         """The JSON to store for `value`, whose own JSON is `after`. `place` is the origin of what was there before."""
-        if not isinstance(after, _CONTAINERS):
+        if not isinstance(after, CONTAINERS):
             return after
-        origin = self._origin_of(value, place)
-        if origin is not None and _text(origin.before) == _text(after):
-            if not (self._with_defaults and origin.is_paired):
-                self.kept.add(origin)
-                return origin.stored
-        elif origin is not None and not (origin.is_paired and type(origin.before) is type(after)):
-            self.replaced.append(origin)
+        if own := self._document.origins.get(id(value)):
+            self.surviving.add(own)
+        origin = own or (place if place is not None and _may_be_copy(value, place.value) else None)
+        if origin is not None and _is_same(origin.before, after, value):
+            self.whole.add(origin)
+            return origin.stored
+        if own is None and place is not self._document.root:
+            self.new_kinds |= _kinds(value, after)
+        if own is None and origin is not None:
+            self.inherited.add(origin)
+        if origin is not None and not (origin.is_paired and type(origin.before) is type(after)):
+            self.rewritten.add(origin)
             origin = None
-        origin = origin or _Origin(type(after)(), type(after)())
+        origin = origin or Origin(type(after)(), type(after)())
         self.kept.add(origin)
         return self._fields(origin, value, after) if isinstance(after, dict) else self._elements(origin, value, after)
 
-    def _origin_of(self, value: object, place: _Origin | None) -> _Origin | None:
-        if id(value) in self._document.origins:
-            return self._document.origins[id(value)]
-        if place is None or type(place.value) is type(value) or (is_mapping(place.value) and is_mapping(value)):
-            return place
-        return None  # An object of another class is no copy.
-
-    def _fields(self, origin: _Origin, value: object, after: dict[str, Any]) -> dict[str, object]:
+    def _fields(self, origin: Origin, value: object, after: dict[str, Any]) -> dict[str, object]:
         stored, before, names = origin.stored, origin.before, origin.names
         parts = named_parts(value, after)
         aliases = aliases_of(value) if self._document.uses_aliases else {}
         fields: dict[str, object] = {}
         for name, part in after.items():
-            is_same = name in before and _text(before[name]) == _text(part)
+            is_same = name in before and _encoded(before[name]) == _encoded(part)
             if name not in names:
-                if self._with_defaults or not is_same:
+                if not is_same:
                     fields[aliases.get(name, [name])[0]] = self.part(None, parts.get(name), part)
-            elif is_same and not isinstance(part, _CONTAINERS):
+            elif is_same and not isinstance(part, CONTAINERS):
                 fields[names[name]] = stored[names[name]]
             else:
                 fields[names[name]] = self.part(origin.parts.get(name), parts.get(name), part)
@@ -174,31 +110,38 @@ class _Merge:
             return fields | {name: part for name, part in remaining.items() if name not in fields}
         return remaining | fields
 
-    def _elements(self, origin: _Origin, value: object, after: list[Any]) -> list[object]:
+    def _elements(self, origin: Origin, value: object, after: list[Any]) -> list[object]:
         spellings: defaultdict[bytes, deque[object]] = defaultdict(deque)
-        if _text(origin.stored) != _text(origin.before):
+        if _encoded(origin.stored) != _encoded(origin.before):
             for stored, before in zip(origin.stored, origin.before, strict=True):
-                if not isinstance(before, _CONTAINERS):
-                    spellings[_text(before)].append(stored)
-        elements, has_new_object = [], False
+                if not isinstance(before, CONTAINERS):
+                    spellings[_encoded(before)].append(stored)
+        elements = []
         for index, (element, part) in enumerate(zip(numbered_parts(value, after), after, strict=True)):
-            if not isinstance(part, _CONTAINERS):
-                spelt = spellings.get(_text(part)) if spellings else None
+            if isinstance(part, CONTAINERS):
+                place = origin.parts.get(index)
+                if place is not None and _encoded(place.before) != _encoded(part) and any(place.with_unknown_fields()):
+                    place = None  # A position identifies no object, so these fields must not pass to another one.
+                elements.append(self.part(place, element, part))
+            else:
+                spelt = spellings.get(_encoded(part)) if spellings else None
                 elements.append(spelt.popleft() if spelt else part)
-                continue
-            place = origin.parts.get(index)
-            if id(element) not in self._document.origins and (place is None or _text(place.before) != _text(part)):
-                has_new_object = True
-                if place is not None and place.lost_field(set()):  # It must not pass to another object.
-                    place = None
-            elements.append(self.part(place, element, part))
-        if has_new_object:
-            self.replaced += origin.parts.values()
         return elements
 
 
-def _names_in(document: object) -> set[str]:
-    """The names of all fields of a JSON value, at any depth."""
-    if isinstance(document, dict):
-        return {*document, *_names_in(list(document.values()))}
-    return {name for part in document for name in _names_in(part)} if isinstance(document, list) else set()
+def _may_be_copy(value: object, original: object) -> bool:
+    return type(value) is type(original) or (is_mapping(value) and is_mapping(original))
+
+
+def _is_same(before: Any, after: Any, value: object) -> bool:
+    """Whether the JSON of `value` is as it was. A copy of a set may have another order."""
+    if is_set(value) and isinstance(before, list):
+        return sorted(map(_encoded, before)) == sorted(map(_encoded, after))
+    return _encoded(before) == _encoded(after)
+
+
+def _kinds(value: object, document: Any) -> set[tuple[type, str]]:
+    """What a copy of `value`, whose JSON is `document`, shares with it: its class, and for a dict also some key."""
+    if is_mapping(value) and isinstance(document, dict):
+        return {(dict, name) for name in document}
+    return {(type(value), "")}

@@ -7,8 +7,8 @@ import annotationlib
 import dataclasses
 import typing
 from collections import deque
-from collections.abc import Iterable, Mapping
-from functools import lru_cache
+from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache, partial
 from typing import Any
 
 import msgspec
@@ -76,29 +76,52 @@ def parts_of(value: object) -> Iterable[tuple[Any, object]]:
     return enumerate(value) if isinstance(value, ARRAYS) else ()
 
 
+def objects_in(value: object) -> Iterator[Any]:
+    """A value and its parts at any depth, each once, except for the `SCALARS` among the parts."""
+    pending, seen = [value], set()
+    for part in pending:
+        if id(part) not in seen:
+            seen.add(id(part))
+            pending += [inner for _, inner in parts_of(part) if type(inner) not in SCALARS]
+            yield part
+
+
 def set_defaults(value: object) -> None:
     """Give each dataclass in a value that msgspec has read its own copy of the defaults.
 
     msgspec leaves them to the class, and then omits them from the JSON. They would look changed in a copy of the value.
     """
-    pending: list[Any] = [value]
-    seen = set()
-    for part in pending:
-        if id(part) in seen:
-            continue
-        seen.add(id(part))
-        pending += [inner for _, inner in parts_of(part) if type(inner) not in SCALARS]
+    for part in objects_in(value):
         if hasattr(part, "__dataclass_fields__") and hasattr(part, "__dict__"):
             for name in field_names(part.__class__) or ():
                 if name not in vars(part) and hasattr(part, name):
                     vars(part)[name] = getattr(part, name)
 
 
+def factory_fields(value: Any) -> list[str]:
+    """The names in JSON of a record's fields whose default comes from a function, and so may differ in each read."""
+    return _factory_fields_in(value.__class__)
+
+
+@lru_cache(maxsize=1024)
+def _factory_fields_in(record_type: Any) -> list[str]:
+    if hasattr(record_type, "__pydantic_fields__"):
+        return [name for name, each in record_type.__pydantic_fields__.items() if each.default_factory]
+    if issubclass(record_type, msgspec.Struct):
+        return [each.encode_name for each in msgspec.structs.fields(record_type) if callable(each.default_factory)]
+    if dataclasses.is_dataclass(record_type):
+        return [each.name for each in dataclasses.fields(record_type) if callable(each.default_factory)]
+    return [each.name for each in getattr(record_type, "__attrs_attrs__", ()) if hasattr(each.default, "factory")]
+
+
 def named_parts(value: Any, fields: Mapping[str, object]) -> Mapping[str, object]:
     """The parts of a value under their names in `fields`, which is its JSON. A serializer may hide them."""
     value = _without_root_model(value)
-    if isinstance(value, Mapping):
-        return dict(zip(fields, value.values(), strict=True)) if len(value) == len(fields) else {}
+    if isinstance(value, dict):
+        if value.keys() == fields.keys():
+            return value
+        # msgspec encodes an `OrderedDict` in the order of a plain dict.
+        return dict(zip(fields, dict.values(value), strict=True)) if len(value) == len(fields) else {}
     if isinstance(value, msgspec.Struct):
         return dict(zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True))
     return attributes_of(value) or {}
@@ -119,7 +142,7 @@ def is_set(value: object) -> bool:
 
 def is_mapping(value: object) -> bool:
     """Whether this is a mapping, whose order the program chooses."""
-    return isinstance(_without_root_model(value), Mapping)
+    return isinstance(_without_root_model(value), dict)
 
 
 def aliases_of(value: Any) -> dict[str, list[str]]:
@@ -138,11 +161,12 @@ def _aliases_in(record_type: Any) -> dict[str, list[str]]:
 
 
 def computed_fields(value: Any) -> dict[str, object]:
-    """The JSON of the fields that a pydantic model computes, under their names and under their aliases."""
-    if not (names := set(getattr(type(value), "model_computed_fields", ()))):
+    """The JSON of the fields that pydantic computes for a record, under their names and under their aliases."""
+    decorators = getattr(type(value), "__pydantic_decorators__", None)
+    if decorators is None or not decorators.computed_fields:
         return {}
-    by_name: dict[str, object] = value.model_dump(mode="json", include=names, by_alias=False)
-    return by_name | dict(value.model_dump(mode="json", include=names, by_alias=True))
+    dump = partial(value.__pydantic_serializer__.to_python, value, mode="json", include=set(decorators.computed_fields))
+    return {**dump(by_alias=False), **dump(by_alias=True)}
 
 
 def _without_root_model(value: Any) -> Any:

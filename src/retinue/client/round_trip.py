@@ -14,9 +14,18 @@ from uuid import UUID
 
 import msgspec
 
-from retinue.client.conversion import Parameter, from_json, to_text
+from retinue.client.conversion import UNSUPPORTED, Parameter, from_json, to_text
 from retinue.client.interruptions import reraise_interruption
-from retinue.client.parts import ARRAYS, SCALARS, annotations_of, attributes_of, is_model, is_record, parts_of
+from retinue.client.parts import (
+    ARRAYS,
+    SCALARS,
+    annotations_of,
+    attributes_of,
+    field_names,
+    is_model,
+    is_record,
+    parts_of,
+)
 
 _ABSENT = msgspec.UNSET
 
@@ -31,31 +40,24 @@ def checked_json(value: object) -> object:
         return msgspec.to_builtins(value)
     value_type: Any = type(value)
     try:
-        try:
-            return _checked_as(value, value_type)
-        except NotStorableError:
-            if is_model(value_type) or not (parameters := getattr(value_type, "__parameters__", ())):
-                raise
-        # An object does not know its type parameters, but its reader will give them.
-        return _checked_as(value, value_type[(Parameter,) * len(parameters)])
+        return _checked_as(value, value_type)
     except NotStorableError as error:
         reraise_interruption(error)
-        if not is_record(value):
+        if is_model(value_type) or not (parameters := getattr(value_type, "__parameters__", ())):
             raise
-        plain = 'its model_dump(mode="json")' if is_model(value_type) else "a dict, such as msgspec.to_builtins(value)"
-        raise NotStorableError(f"{error}. To store plain JSON instead, pass {plain}") from error.__cause__
+    # An object does not know its type parameters, but its reader will give them.
+    return _checked_as(value, value_type[(Parameter,) * len(parameters)])
 
 
 def _checked_as(value: object, value_type: Any) -> object:
     with converting(value):
         text = to_text(value, value_type)
-        read_back = from_json(msgspec.json.decode(text), value_type)
-    check_same(value, read_back)
+        check_same(value, from_json(msgspec.json.decode(text), value_type))
     return msgspec.json.decode(text)  # `__post_init__` may have changed the first copy.
 
 
 def check_same(value: object, read_back: object) -> None:
-    """Raise `NotStorableError` unless `read_back` has the same data as `value`."""
+    """Raise `NotStorableError` unless `read_back` has the same data as `value`. Call it in `converting`."""
     if (difference := _difference(value, read_back, set())) is not None:
         path, problem = difference
         raise NotStorableError(_not_finite(value) or f"{type(value).__name__}{path} {problem}")
@@ -90,6 +92,8 @@ def _difference(value: Any, read_back: Any, seen: set[tuple[int, int]]) -> tuple
         if type(other) in SCALARS and part == other:  # Most parts end here, and a call for each would be slow.
             continue
         if (difference := _difference(part, other, seen)) is not None:
+            if name not in other_parts or _is_undeclared(value, name):
+                return f".{name}", "would not read back: declare it as a field, or keep it in a private attribute"
             return f".{name}{difference[0]}", difference[1]
     return None
 
@@ -105,7 +109,8 @@ def _paired_elements(value: Any, read_back: Any) -> tuple[Mapping[Any, Any], Map
     if isinstance(value, set | frozenset) and value == read_back:
         equal = {element: element for element in read_back}
         return dict(enumerate(value)), dict(enumerate(equal[element] for element in value))
-    if any(isinstance(value, kind) and isinstance(read_back, kind) for kind in (list, tuple, deque)):
+    is_ordered = any(isinstance(value, kind) and isinstance(read_back, kind) for kind in (list, tuple, deque))
+    if is_ordered or (type(value) is type(read_back) and all(type(each) is Parameter for each in read_back)):
         return dict(enumerate(value)), dict(enumerate(read_back))
     return None
 
@@ -116,17 +121,20 @@ def _is_equal(value: object, read_back: object) -> bool:
     return not is_record(value) and bool(value == read_back)
 
 
+def _is_undeclared(value: Any, name: str) -> bool:
+    names = field_names(value.__class__)
+    return names is not None and name not in names and name in getattr(value, "__dict__", ())
+
+
 def _problem(value: object, read_back: object) -> str:
-    if read_back is _ABSENT:
-        return "would be lost: declare it as a field, or keep it in a private attribute"
     if type(value) is not type(read_back):
         return (
-            f"would read back as {type(read_back).__name__}, not as {type(value).__name__}: give the value exactly the "
-            "type of its annotation, or correct the annotation"
+            f"would read back as {type(read_back).__name__}, not as {type(value).__name__}: annotate the exact type of "
+            "the value, or convert the value"
         )
     return (
-        "would read back with another value: let no `__post_init__`, validator or serializer change it, and do not "
-        "make it private, secret or excluded"
+        "would read back with another value, because each read runs `__post_init__` and validators again: draw a value "
+        "in a `default_factory`, derive it in a property, and make no field secret, excluded or private"
     )
 
 
@@ -135,6 +143,8 @@ def _check_each(value: object) -> None:
     if isinstance(value, (dict, *ARRAYS)) and not is_record(value):
         for _, part in parts_of(value):
             _check_each(part)
+    elif isinstance(value, float) and not math.isfinite(value):
+        raise ValueError("JSON has no NaN or infinity")
     elif not isinstance(value, str | bytes | int | float | None):
         checked_json(value)
 
@@ -147,6 +157,8 @@ def converting(value: object) -> Iterator[None]:
     """Raise `NotStorableError` if the block fails to convert `value` to JSON, or back."""
     try:
         yield
+    except NotStorableError:
+        raise
     except Exception as error:  # The program's `__post_init__` may raise anything.
         reraise_interruption(error)
         raise _unreadable(value, error) from error
@@ -158,10 +170,11 @@ def _unreadable(value: object, error: Exception) -> NotStorableError:
     if message := _not_finite(value):
         return NotStorableError(message)
     path, reason = type(value).__name__ + _unreadable_field(value), str(error) or type(error).__name__
-    return NotStorableError(
-        f"{path} could not be read back ({reason}): give each field an annotation that is defined at run time, that "
-        "msgspec or pydantic supports, and that its value fits"
-    )
+    if isinstance(error, UNSUPPORTED):
+        cure = "give it an annotation that is defined at run time, and that msgspec or pydantic supports"
+    else:
+        cure = "give it a value that its annotation and its checks allow"
+    return NotStorableError(f"{path} could not be read back ({reason}): {cure}")
 
 
 def _unreadable_field(value: object) -> str:

@@ -8,7 +8,8 @@ import msgspec
 from retinue.client.arguments import BYTES_TYPES
 from retinue.client.conversion import to_text
 from retinue.client.interruptions import reraise_interruption, suppress_own
-from retinue.client.merging import StoredDocument
+from retinue.client.merging import UnknownFieldError, merged
+from retinue.client.origins import StoredDocument
 from retinue.client.parts import set_defaults
 from retinue.client.results import KeyValue
 from retinue.client.round_trip import NotStorableError, check_same, converting
@@ -24,26 +25,16 @@ class TypedUpdate:
     def __init__(self, key: str, item: KeyValue | None, value_type: Any) -> None:
         self._type = value_type
         self._item = item or KeyValue(key=key, value=None, version=0, answer={})
+        self._is_text = isinstance(self._item.value, str | bytes)
         self._before: bytes | None = None
         self._document: StoredDocument | None = None
+        """`None` if the result can be written whole."""
         self.value: object = None
         """The argument of the function."""
-        if item is None:
-            return
-        # The value shares its untyped parts with the item, and `__post_init__` or the function may change them.
-        self._stored_text = item.value if isinstance(item.value, str | bytes) else msgspec.json.encode(item.value)
-        self.value = typed(item, value_type).value
-        set_defaults(self.value)
-        with supported(key, value_type):
-            self._before = to_text(self.value, value_type)
-        if self._before[:1] in (b"{", b"[") and (self._is_text or self._before != self._stored_text):
-            with suppress_own(msgspec.DecodeError):  # A validator may make an object of any string.
-                stored = (_EXACT_DECODER if self._is_text else msgspec.json).decode(self._stored_text)
-                self._document = StoredDocument(stored, self.value, msgspec.json.decode(self._before))
-
-    @property
-    def _is_text(self) -> bool:
-        return isinstance(self._item.value, str | bytes)
+        if item is not None:
+            self.value, self._before = self._read()
+            if self._before[:1] in (b"{", b"[") and (self._is_text or self._before != msgspec.json.encode(item.value)):
+                self._document = self._traced(self.value, self._before, pairs_lists=True)
 
     def stored_for(self, result: object) -> tuple[object, object]:
         """The JSON or bytes to store for the function's result, and the value that a read of it gives.
@@ -53,31 +44,51 @@ class TypedUpdate:
         with converting(result):
             after = to_text(result, self._type)
         try:
-            return self._checked(result, after, with_defaults=False)
+            return self._checked(result, self._to_store(result, after, self._document))
         except NotStorableError as error:
             reraise_interruption(error)
-            if self._document is None:
-                raise
-        # A default such as a new UUID differs in each read, so the one that the function has seen must be stored.
-        return self._checked(result, after, with_defaults=True)
+            if self._document is not None:
+                # `__post_init__` or a validator may have sorted a list, so that its elements were paired wrongly.
+                with suppress_own(NotStorableError, UnknownFieldError):
+                    document = self._traced(*self._read(), pairs_lists=False)
+                    return self._checked(result, self._to_store(result, after, document))
+            raise
 
-    def _checked(self, result: object, after: bytes, *, with_defaults: bool) -> tuple[object, object]:
-        stored = self._to_store(result, after, with_defaults=with_defaults)
+    def _read(self) -> tuple[object, bytes]:
+        """The stored value as its type, and that value's own JSON."""
+        value = typed(self._with_copy_of(self._item.value), self._type).value
+        set_defaults(value)
+        with supported(self._item.key, self._type):
+            return value, to_text(value, self._type)
+
+    def _with_copy_of(self, stored: object) -> KeyValue:
+        """An item to convert. A typed value shares its untyped parts with it, and the program may change those."""
         copy = stored if isinstance(stored, str | bytes) else msgspec.json.decode(msgspec.json.encode(stored))
-        with converting(result):
-            read_back = converted(dataclasses.replace(self._item, value=copy), self._type)
-        check_same(result, read_back)
-        return stored, read_back
+        return dataclasses.replace(self._item, value=copy)
 
-    def _to_store(self, result: object, after: bytes, *, with_defaults: bool) -> object:
+    def _traced(self, value: object, before: bytes, *, pairs_lists: bool) -> StoredDocument | None:
+        stored = self._item.value
+        if self._is_text:
+            try:
+                stored = _EXACT_DECODER.decode(stored)
+            except msgspec.DecodeError as error:  # A validator may make an object of any string.
+                reraise_interruption(error)
+                return None
+        return StoredDocument(stored, value, msgspec.json.decode(before), pairs_lists=pairs_lists)
+
+    def _to_store(self, result: object, after: bytes, document: StoredDocument | None) -> object:
         if isinstance(result, BYTES_TYPES):
             return bytes(result)
-        if self._document is None:
-            if after == self._before:
-                return self._item.value if self._is_text else msgspec.json.decode(self._stored_text)
-            return msgspec.json.decode(after)
-        merged = self._document.merged(result, msgspec.json.decode(after), with_defaults=with_defaults)
+        if document is None:
+            return self._item.value if after == self._before else msgspec.json.decode(after)
+        stored = merged(document, result, msgspec.json.decode(after))
         if not self._is_text:
-            return merged
-        text = msgspec.json.encode(merged)
+            return stored
+        text = msgspec.json.encode(stored)
         return text if isinstance(self._item.value, bytes) else text.decode()
+
+    def _checked(self, result: object, stored: object) -> tuple[object, object]:
+        with converting(result):
+            read_back = converted(self._with_copy_of(stored), self._type)
+            check_same(result, read_back)
+        return stored, read_back

@@ -132,9 +132,8 @@ class UpdateLoop:
         except UnknownFieldError as error:
             reraise_interruption(error)
             raise WrongType(
-                f"Key {self._key!r} has the field `{error.path}`, which its type lacks. The function has replaced "
-                "elements of that list or set, so the field could be lost: change a list's elements in place, or add "
-                "the field to the type.",
+                f"Key {self._key!r} has the field `{error.path}`, which its type lacks, and the function has made a "
+                "new object that may or may not need it: change the object itself, or add the field to the type.",
                 key=self._key,
             ) from None
 
