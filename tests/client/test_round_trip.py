@@ -13,6 +13,7 @@ from uuid import UUID
 
 import attrs
 import msgspec
+import pydantic
 import pytest
 
 from retinue.errors import BadRequest
@@ -163,6 +164,16 @@ def test_a_named_tuple_is_checked_by_its_annotations(client):
         with pytest.raises(BadRequest, match=r"Row\.parcel would read back as Parcel"):
             write("k", Row(InsuredParcel(1, 2)))
     assert client.get("k", type=Row).value == Row(Parcel(1))
+
+
+def test_a_generic_class_does_not_hide_the_serializer_of_a_pydantic_dataclass(client):
+    @pydantic.dataclasses.dataclass
+    class Text:
+        document: pydantic.Json
+
+    client.put("k", Text("[1]"))
+    with pytest.raises(BadRequest, match="its Text in another form"):
+        client.put("k", Page([Text("[1]")]))
 
 
 def test_the_upgrade_step_stores_plain_json(client):

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from retinue import AsyncClient, Client
+from retinue import AsyncClient
 from retinue.errors import WrongType
 from tests.client.test_listing import scan_with_pauses
 from tests.server.resp.serving import Raw
@@ -21,15 +21,9 @@ class Order:
 
 
 @pytest.fixture
-def leader(start_leader):
-    return start_leader()
-
-
-@pytest.fixture
-def client(leader):
-    with Client(leader.http.url) as made:
-        made.batch({"a/1": Order(1), "a/2": '{"cents": 2}', "other": "no order"})
-        yield made
+def client(client):
+    client.batch({"a/1": Order(1), "a/2": '{"cents": 2}', "other": "no order"})
+    return client
 
 
 @pytest.fixture(params=["Client", "AsyncClient"])

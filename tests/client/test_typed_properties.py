@@ -4,6 +4,7 @@ import copy
 import json
 import random
 from collections import Counter
+from functools import partial
 
 import pydantic
 import pytest
@@ -49,7 +50,7 @@ def change_one_field(rng, shape, value, document):
     if not containers or rng.random() < 0.3:
         record.visit_count += 1
         fields[shape.spell("visit_count")] += 1
-        return
+        return value
     name = rng.choice(containers)
     for container in getattr(record, name), fields[shape.spell(name)]:
         if isinstance(container, dict):
@@ -58,41 +59,30 @@ def change_one_field(rng, shape, value, document):
             del container[0]
         else:
             container.append(container.pop(0))
+    return value
 
 
-def test_an_update_of_one_field_leaves_every_other_field_as_it_was(client):
+def change_one_field_of_a_copy(rng, shape, value, document):
+    """Return a deep copy of `value` with another counter in one record, and make the same change in `document`."""
+    value = copy.deepcopy(value)
+    shape, record, fields = rng.choice(shape.records(value, document))
+    record.visit_count += 1
+    fields[shape.spell("visit_count")] += 1
+    return value
+
+
+@pytest.mark.parametrize(("change", "most_refused"), [(change_one_field, 0), (change_one_field_of_a_copy, 0.25)])
+def test_an_update_of_one_field_leaves_every_other_field_as_it_was(client, change, most_refused):
+    refused = []
     for seed in SEEDS:
         rng = random.Random(seed)
         shape = random_record(rng, has_traps=False)
         client.put("k", stored := shape.document(rng))
         expected = copy.deepcopy(stored)
-
-        def change(value, rng=rng, shape=shape, expected=expected):
-            change_one_field(rng, shape, value, expected)
-            return value
-
-        client.update("k", change, type=shape.annotation)
-        assert json.dumps(client.get("k").value) == json.dumps(expected), seed
-
-
-def test_an_update_of_a_deep_copy_is_refused_or_leaves_every_other_field_as_it_was(client):
-    refused = 0
-    for seed in SEEDS:
-        rng = random.Random(seed)
-        shape = random_record(rng, has_traps=False)
-        client.put("k", stored := shape.document(rng))
-        expected = copy.deepcopy(stored)
-
-        def change(value, rng=rng, shape=shape, expected=expected):
-            value = copy.deepcopy(value)
-            part, record, fields = rng.choice(shape.records(value, expected))
-            record.visit_count += 1
-            fields[part.spell("visit_count")] += 1
-            return value
-
         try:
-            client.update("k", change, type=shape.annotation)
+            client.update("k", partial(change, rng, shape, document=expected), type=shape.annotation)
         except WrongType:
-            refused, expected = refused + 1, stored
+            refused.append(seed)
+            expected = stored
         assert json.dumps(client.get("k").value) == json.dumps(expected), seed
-    assert refused < len(SEEDS) / 4
+    assert len(refused) <= most_refused * len(SEEDS), refused

@@ -6,7 +6,7 @@ from collections import OrderedDict, deque
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from decimal import Decimal
-from typing import Any, TypedDict
+from typing import Annotated, Any, TypedDict
 from uuid import UUID, uuid4
 
 import attrs
@@ -144,6 +144,44 @@ def test_a_default_that_may_differ_in_the_next_read_is_stored(client, define, de
     assert updated(client, {"x": 1}, define(Visit) if define else Visit, lambda same: same).keys() == {"x", "id", "day"}
 
 
+def test_a_default_that_its_class_fills_in_is_stored_if_it_would_change(client):
+    @dataclass
+    class Account:
+        balance: int
+        opening: int | None = None
+
+        def __post_init__(self):
+            self.opening = self.opening or self.balance
+
+    def pay(accounts):
+        accounts[0].balance = 4
+        return accounts
+
+    for stored in {"balance": 5, "x": 1}, {"balance": 5, "x": 1, "opening": None}:
+        assert updated(client, [stored], list[Account], pay) == [{"balance": 4, "x": 1, "opening": 5}]
+
+
+def test_a_default_with_factories_of_its_own_is_stored(client):
+    class Stamp(pydantic.BaseModel):
+        day: str = pydantic.Field(default_factory=lambda: "today")
+
+    class Page(pydantic.BaseModel):
+        stamp: Stamp = pydantic.Field(default_factory=Stamp)
+        views: int = 0
+
+    assert updated(client, {}, Page, lambda same: same) == {"stamp": {"day": "today"}}
+
+
+def test_empty_tuples_keep_their_own_stored_forms(client):
+    class Pairs(pydantic.BaseModel):
+        left: tuple[int, ...]
+        right: Annotated[tuple[int, ...], pydantic.BeforeValidator(lambda given: given or [])]
+        count: int
+
+    stored = {"left": [], "right": None, "count": 0}
+    assert updated(client, stored, Pairs, in_place(lambda it: setattr(it, "count", 1))) == stored | {"count": 1}
+
+
 def test_a_secret_that_the_function_leaves_alone_stays(client):
     class Account(pydantic.BaseModel):
         password: pydantic.SecretStr
@@ -207,13 +245,16 @@ def test_elements_that_differ_only_in_unknown_fields_are_told_apart(client):
         ({"lines": [A]}, Order, lambda it: Order(shipped=[replace(it.lines[0])]), "lines.0.color"),
         ({"lines": [B], "gift": A}, Order, lambda it: Order(gift=replace(it.lines[0])), "lines.0.color"),
         ({"gift": A}, Order, lambda it: Order([it.gift], gift=Line("new")), "gift.color"),
+        ({"gift": A}, Order, lambda it: Order([replace(it.gift)], gift=Line("new")), "gift.color"),
+        ({"type": "Sparse", "x": 1}, Sparse | Other, lambda _: Other(), "x"),
+        ([{"type": "Sparse", "x": 1}], list[Sparse | Other], lambda _: [Other()], "0.x"),
         ({"x": A}, dict[str, Line], lambda it: {"z": replace(it["x"], sku="z")}, "x.color"),
         ([{"name": "a", "age": 3}], list[Named], lambda it: [it[0] | {"name": "b"}], "0.age"),
     ],
 )
 def test_an_update_does_not_guess_whether_a_new_object_is_a_copy(client, stored, value_type, function, path):
     client.put("k", stored)
-    with pytest.raises(WrongType, match=rf"'k' has the field `\$\.{path}`.*the object itself"):
+    with pytest.raises(WrongType, match=rf"'k' has the field `\$\.{path}`.*in place"):
         client.update("k", function, type=value_type)
     assert client.get("k").value == stored
 
@@ -246,7 +287,7 @@ def test_an_update_does_not_guess_whether_a_new_object_is_a_copy(client, stored,
         ([{"tagName": "a"}], set[CamelTag], lambda _: {CamelTag(tagName="b")}, [{"tagName": "b"}]),
         ([3, 1, 2], set[int], lambda it: it - {1, 2}, [3]),
         ({"type": "Sparse", "pageSize": 5, "x": 1}, Sparse, lambda _: Sparse(), {"type": "Sparse", "x": 1}),
-        ({"type": "Sparse", "x": 1}, Sparse | Other, lambda _: Other(), {"type": "Other"}),
+        ({"type": "Sparse", "pageSize": 5}, Sparse | Other, lambda _: Other(), {"type": "Other"}),
         ({"a": 1, "b": 1.0}, dict[str, Any], lambda it: it | {"a": True}, {"a": True, "b": 1.0}),
         ({"a": {"b": 1}}, dict, in_place(lambda it: it["a"].update(b=2)), {"a": {"b": 2}}),
         ("3", int, lambda it: it + 1, 4),

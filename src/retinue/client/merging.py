@@ -5,9 +5,9 @@ and times. So the value's JSON from before the function is compared with that fr
 are applied to the stored JSON.
 
 An object that the function keeps or moves takes its stored JSON along. A new object, such as a changed copy, takes that
-of the object whose field or key it has got. A copy in any other place cannot be told from an unrelated object. So an
-update is refused if it drops an object with unknown fields, and makes a new one of that class. It is also refused if
-it moves such an object, and puts a new one in its place.
+of the object of its class whose field or key it has got. A copy in any other place cannot be told from an unrelated
+object. So an update is refused if an object with unknown fields has more than one possible successor, or only such an
+uncertain one.
 """
 
 from collections import defaultdict, deque
@@ -30,7 +30,7 @@ _encoded = msgspec.json.encode
 
 
 class UnknownFieldError(Exception):
-    """It is not known whether a new object is a copy of the one with the stored field `path`, which its type lacks."""
+    """The changes could lose the stored field `path`, which its type lacks, or give it to another object."""
 
     def __init__(self, path: str) -> None:
         super().__init__(path)
@@ -42,8 +42,7 @@ def merged(document: StoredDocument, value: object, after: object) -> object:
     merge = _Merge(document)
     result = merge.part(document.root, value, after)
     for origin in document.root.with_unknown_fields(merge.whole):
-        may_have_copy = not merge.new_kinds.isdisjoint(_kinds(origin.value, origin.before))
-        if origin in merge.rewritten or (may_have_copy and origin not in merge.kept):
+        if merge.may_misplace(origin):
             raise UnknownFieldError(origin.unknown)
     if shared := [origin.unknown for origin in merge.surviving & merge.inherited if origin.unknown]:
         raise UnknownFieldError(min(shared))
@@ -57,37 +56,62 @@ class _Merge:
         self._document = document
         self.whole: set[Origin] = set()
         """The origins that the result has unchanged."""
-        self.kept: set[Origin] = set()
-        """The origins that the result has with changes."""
         self.surviving: set[Origin] = set()
         """The origins whose own objects are in the result."""
         self.inherited: set[Origin] = set()
         """The origins that a new object with other data has taken."""
-        self.rewritten: set[Origin] = set()
+        self._rewritten: set[Origin] = set()
         """The origins that have changed, and whose stored JSON could not be used."""
-        self.new_kinds: set[tuple[type, str]] = set()
-        """The `_kinds` of the objects that the function has made, except for its result itself."""
+        self._new_kinds: set[tuple[type, str]] = set()
+        """The `_kinds` of the new objects below the root, and those of the objects that they have displaced."""
+        self._stray_kinds: set[tuple[type, str]] = set()
+        """The `_kinds` of the new objects that have taken no origin."""
 
-    def part(self, place: Origin | None, value: object, after: Any) -> object:
+    def may_misplace(self, origin: Origin) -> bool:
+        """Whether the unknown fields of an origin that is not kept whole may be lost, or be at the wrong object."""
+        if origin in self._rewritten:
+            return True
+        if origin in self.surviving:
+            return False
+        kinds = _kinds(origin.value, origin.before)
+        if origin in self.inherited:
+            return origin is not self._document.root and not kinds.isdisjoint(self._stray_kinds)
+        return not kinds.isdisjoint(self._new_kinds)
+
+    def part(self, place: Origin | None, value: object, after: Any, *, is_element: bool = False) -> object:
         """The JSON to store for `value`, whose own JSON is `after`. `place` is the origin of what was there before."""
         if not isinstance(after, CONTAINERS):
             return after
-        if own := self._document.origins.get(id(value)):
-            self.surviving.add(own)
-        origin = own or (place if place is not None and _may_be_copy(value, place.value) else None)
+        if origin := self._document.origins.get(id(value)):
+            self.surviving.add(origin)
+        else:
+            origin = self._origin_of_new(place, value, after, is_element=is_element)
         if origin is not None and _is_same(origin.before, after, value):
             self.whole.add(origin)
             return origin.stored
-        if own is None and place is not self._document.root:
-            self.new_kinds |= _kinds(value, after)
-        if own is None and origin is not None:
-            self.inherited.add(origin)
         if origin is not None and not (origin.is_paired and type(origin.before) is type(after)):
-            self.rewritten.add(origin)
+            self._rewritten.add(origin)
             origin = None
         origin = origin or Origin(type(after)(), type(after)())
-        self.kept.add(origin)
         return self._fields(origin, value, after) if isinstance(after, dict) else self._elements(origin, value, after)
+
+    def _origin_of_new(self, place: Origin | None, value: object, after: Any, *, is_element: bool) -> Origin | None:
+        """The origin that an object which the function has made takes: that of its place, or none."""
+        kinds = _kinds(value, after)
+        if place is not None and _may_be_copy(value, place.value):
+            if _is_same(place.before, after, value):
+                return place
+            # A position identifies no object, so its unknown fields must not pass to another one.
+            if not (is_element and any(place.with_unknown_fields())):
+                self.inherited.add(place)
+                if place is not self._document.root:
+                    self._new_kinds |= kinds
+                return place
+        if place is not None:
+            self._new_kinds |= _kinds(place.value, place.before)
+        self._new_kinds |= kinds
+        self._stray_kinds |= kinds
+        return None
 
     def _fields(self, origin: Origin, value: object, after: dict[str, Any]) -> dict[str, object]:
         stored, before, names = origin.stored, origin.before, origin.names
@@ -119,10 +143,7 @@ class _Merge:
         elements = []
         for index, (element, part) in enumerate(zip(numbered_parts(value, after), after, strict=True)):
             if isinstance(part, CONTAINERS):
-                place = origin.parts.get(index)
-                if place is not None and _encoded(place.before) != _encoded(part) and any(place.with_unknown_fields()):
-                    place = None  # A position identifies no object, so these fields must not pass to another one.
-                elements.append(self.part(place, element, part))
+                elements.append(self.part(origin.parts.get(index), element, part, is_element=True))
             else:
                 spelt = spellings.get(_encoded(part)) if spellings else None
                 elements.append(spelt.popleft() if spelt else part)

@@ -61,9 +61,17 @@ class StoredDocument:
         self.uses_aliases = False
         self.root = self._trace(stored, value, before, "$")
 
+    def forget_defaults(self) -> None:
+        """Let each field count as changed that is absent or null in the stored document."""
+        for origin in self.origins.values():
+            if origin.is_paired and isinstance(origin.before, dict):
+                for name in list(origin.before):
+                    if name not in origin.names or origin.stored[origin.names[name]] is None:
+                        del origin.before[name]
+
     def _trace(self, stored: Any, value: object, before: Any, path: str) -> Origin:
         origin = Origin(stored, before, value)
-        if value is not None:
+        if value is not None and not (isinstance(value, tuple) and not value):  # All empty tuples are one object.
             self.origins[id(value)] = origin
         are_lists = isinstance(stored, list) and isinstance(before, list) and not is_set(value)
         if isinstance(stored, dict) and isinstance(before, dict):
@@ -105,11 +113,16 @@ class StoredDocument:
             elif others:
                 origin.unknown = f"{path}.{others[0]}"
         for name in factory_fields(origin.value):
-            if name in before and name not in names and not isinstance(before[name], CONTAINERS):
+            if name in before and name not in names and _may_be_drawn(parts.get(name), before[name]):
                 del before[name]  # The next read may get another id or time, so it must count as changed.
         for name, part in before.items():
             if isinstance(part, CONTAINERS) and name in names:
                 origin.parts[name] = self._trace(stored[names[name]], parts.get(name), part, f"{path}.{names[name]}")
+
+
+def _may_be_drawn(default: object, document: object) -> bool:
+    """Whether the result of a factory, whose JSON is `document`, is a single value, or has factories of its own."""
+    return not isinstance(document, CONTAINERS) or any(map(factory_fields, objects_in(default)))
 
 
 def _paths_in(document: object, names: dict[str, str]) -> set[str]:

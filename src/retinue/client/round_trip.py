@@ -134,7 +134,8 @@ def _problem(value: object, read_back: object) -> str:
         )
     return (
         "would read back with another value, because each read runs `__post_init__` and validators again: draw a value "
-        "in a `default_factory`, derive it in a property, and make no field secret, excluded or private"
+        "in a `default_factory`, derive it in a property, or build a changed object anew. A secret or an excluded "
+        "field is not stored"
     )
 
 
@@ -146,7 +147,9 @@ def _check_each(value: object) -> None:
     elif isinstance(value, float) and not math.isfinite(value):
         raise ValueError("JSON has no NaN or infinity")
     elif not isinstance(value, str | bytes | int | float | None):
-        checked_json(value)
+        stored = msgspec.json.decode(to_text(value, Any))
+        if checked_json(value) != stored:
+            raise TypeError(f"msgspec would store its {type(value).__name__} in another form than pydantic reads")
 
 
 # --- naming the cause ---

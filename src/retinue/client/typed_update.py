@@ -1,6 +1,7 @@
 """One attempt of an `update` with `type`: the value that the function gets, and what is stored for its result."""
 
 import dataclasses
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
@@ -47,12 +48,17 @@ class TypedUpdate:
             return self._checked(result, self._to_store(result, after, self._document))
         except NotStorableError as error:
             reraise_interruption(error)
-            if self._document is not None:
-                # `__post_init__` or a validator may have sorted a list, so that its elements were paired wrongly.
+            for document in self._other_documents():
                 with suppress_own(NotStorableError, UnknownFieldError):
-                    document = self._traced(*self._read(), pairs_lists=False)
                     return self._checked(result, self._to_store(result, after, document))
             raise
+
+    def _other_documents(self) -> Iterator[StoredDocument | None]:
+        """The documents to merge with if the changes alone do not read back, due to `__post_init__` or a validator."""
+        if self._document is not None:
+            self._document.forget_defaults()  # It may have filled in a field, and would now give that another value.
+            yield self._document
+            yield self._traced(*self._read(), pairs_lists=False)  # It may have sorted a list.
 
     def _read(self) -> tuple[object, bytes]:
         """The stored value as its type, and that value's own JSON."""

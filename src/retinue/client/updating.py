@@ -132,8 +132,8 @@ class UpdateLoop:
         except UnknownFieldError as error:
             reraise_interruption(error)
             raise WrongType(
-                f"Key {self._key!r} has the field `{error.path}`, which its type lacks, and the function has made a "
-                "new object that may or may not need it: change the object itself, or add the field to the type.",
+                f"Key {self._key!r} has the field `{error.path}`, which its type lacks, and this change could lose it: "
+                "add the field to the type, or change objects in place instead of making new ones.",
                 key=self._key,
             ) from None
 
