@@ -117,11 +117,12 @@ class Service:
                 raise Refused(f"The id {payment_id!r} belongs to another payment: give each payment its own id.")
             if source is None or target is None:
                 raise Refused("Both users need an account.")
-            if source.value < amount:
-                raise Refused(f"The balance is only {source.value}.")
+            balance, payee_balance = int(source.value), int(target.value)  # A shell or a Redis client stores text.
+            if balance < amount:
+                raise Refused(f"The balance is only {balance}.")
             with suppress(ConditionFailed):  # Another transfer came first, perhaps this very payment: read again.
                 self._client.batch(
-                    {record: payment, source.key: source.value - amount, target.key: target.value + amount},
+                    {record: payment, source.key: balance - amount, target.key: payee_balance + amount},
                     if_versions={record: 0, source.key: source.version, target.key: target.version},
                     ttl={record: PAYMENT_TTL},
                 )

@@ -225,6 +225,7 @@ def _delete_prefix(parsed: argparse.Namespace) -> int:
     with _repeatable(parsed.id), retrying_client(parsed) as client:
         count = _count(client, prefix)
         output.note(f"The prefix {prefix!r} has {_keys(count)} in database {parsed.db}.")
+        # With --yes the delete runs even so, because it names the keys that a leader of release 0.34 does not count.
         if count == 0 and not parsed.yes:
             return _show_deleted(parsed, 0)
         output.confirm(f"Delete {_keys(count)}?", yes=parsed.yes)

@@ -51,6 +51,7 @@ def test_each_user_has_a_rate_limit_that_expires(app, retinue_node):
 
 def test_a_transfer_needs_money_another_account_and_no_maintenance(app, retinue_node):
     ada, _ = logged_in(app, "ada"), logged_in(app, "alan")
+    retinue_node.client().batch({"accounts/ada": "100", "accounts/alan": "100"})  # as `retinue put` stores them
     paths = "alan/70", "alan/70", "alan/0", "ada/1", "nobody/1"
     assert [transfer(ada, path) for path in paths] == [204, 409, 409, 409, 409]
     retinue_node.client().put("flags/maintenance", True)

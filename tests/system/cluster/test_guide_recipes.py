@@ -48,7 +48,7 @@ def pay_with(client):
 def test_a_payment_is_refused_only_if_it_was_not_made(retinue_cluster):
     client, user = retinue_cluster.client(), uuid4()
     pay, account = pay_with(client), f"accounts/{user}"
-    client.put(account, 100)
+    client.put(account, "100")  # as `retinue put` stores it
     for refused in ("a", user, 101), ("a", user, 0), ("a", user, -1), ("a", "nobody", 1):
         with pytest.raises(ValueError, match="cannot pay"):
             pay(*refused)
