@@ -144,6 +144,7 @@ def no_longer_positive():
 def test_a_value_that_would_change_is_refused_by_every_write(client, value, cause):
     for write in (
         lambda: client.put("k", value),
+        lambda: client.put("k", [value, value]),
         lambda: client.put("k", {"nested": [value]}, ttl=60),
         lambda: client.batch({"good": 1, "k": value}),
     ):
@@ -229,7 +230,9 @@ class OwnUuid(UUID):
 def test_a_value_that_returns_is_accepted(client, value, value_type):
     getattr(value, "token", None)
     client.put("k", value)
+    client.put("list", [value, value])
     assert repr(client.get("k", type=value_type).value) == repr(value)
+    assert repr(client.get("list", type=list[value_type]).value) == repr([value, value])
 
 
 def test_a_subclass_of_uuid_is_stored_as_a_uuid(client):

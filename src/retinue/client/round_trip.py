@@ -7,7 +7,7 @@ import math
 from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from datetime import datetime
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from typing import Any
 from uuid import UUID
@@ -29,6 +29,9 @@ from retinue.client.parts import (
 
 _ABSENT = msgspec.UNSET
 
+_ATOMS = SCALARS | {date, datetime, timedelta, Decimal, UUID}
+"""The types that have no parts, so that equal values are the same."""
+
 
 class NotStorableError(ValueError):
     """A value would not read back the same. The message names the field and the cure."""
@@ -47,6 +50,16 @@ def checked_json(value: object) -> object:
             raise
     # An object does not know its type parameters, but its reader will give them.
     return _checked_as(value, value_type[(Parameter,) * len(parameters)])
+
+
+def checked_list(records: list[object]) -> object:
+    """Convert a list of records of one class, as `checked_json` would convert each, but faster."""
+    list_type: Any = list
+    try:
+        return _checked_as(records, list_type[type(records[0])])
+    except NotStorableError as error:
+        reraise_interruption(error)
+    return [checked_json(record) for record in records]  # This names the class, or finds that it is generic.
 
 
 def _checked_as(value: object, value_type: Any) -> object:
@@ -73,7 +86,7 @@ def _difference(value: Any, read_back: Any, seen: set[tuple[int, int]]) -> tuple
     of records that were compared, because an attribute may lead back to its owner.
     """
     kind = type(read_back)
-    if kind is list and SCALARS.issuperset(map(type, read_back)) and value == read_back:
+    if kind is list and _ATOMS.issuperset(map(type, read_back)) and value == read_back:
         return None
     if kind is Parameter:
         _check_each(value)
@@ -89,7 +102,7 @@ def _difference(value: Any, read_back: Any, seen: set[tuple[int, int]]) -> tuple
         return None if _is_equal(value, read_back) else ("", _problem(value, read_back))
     for name, part in parts.items():
         other = other_parts.get(name, _ABSENT)
-        if type(other) in SCALARS and part == other:  # Most parts end here, and a call for each would be slow.
+        if type(other) in _ATOMS and part == other:  # Most parts end here, and a call for each would be slow.
             continue
         if (difference := _difference(part, other, seen)) is not None:
             if name not in other_parts or _is_undeclared(value, name):

@@ -3,7 +3,7 @@
 import base64
 import dataclasses
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
@@ -16,24 +16,28 @@ from retinue.client.conversion import UNSUPPORTED, from_json, from_text
 from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.client.parts import is_record
 from retinue.client.results import KeyValue
-from retinue.client.round_trip import checked_json
+from retinue.client.round_trip import checked_json, checked_list
 from retinue.errors import BadRequest, WrongType
 
 # --- writing ---
 
 
 @dataclasses.dataclass
-class _NamedTuple:
-    """A named tuple with annotations. `json` would take it for a list, and so skip its check."""
+class _Unchecked:
+    """A value that `json` must not take apart, with the function that checks and converts it."""
 
-    value: object
+    convert: Callable[[], object]
 
 
 def value_fields(value: object) -> dict[str, object]:
     """Encode a value as fields of a JSON object."""
     if isinstance(value, BYTES_TYPES):
         return {"value": base64.b64encode(value).decode(), "encoding": "base64"}
-    return {"value": _NamedTuple(value) if isinstance(value, tuple) and is_record(value) else value}
+    if isinstance(value, tuple) and is_record(value):  # `json` would take a named tuple for a list.
+        value = _Unchecked(partial(checked_json, value))
+    elif type(value) is list and value and is_record(value[0]) and len(set(map(type, value))) == 1:
+        value = _Unchecked(partial(checked_list, value))
+    return {"value": value}
 
 
 def json_body(document: object, key: str = "", *, is_text: bool = False) -> bytes:
@@ -80,7 +84,7 @@ def _builtins_of(value: object) -> object:
         raise TypeError("it has bytes inside a dict, a list or a set. Store them under a key of their own")
     if isinstance(value, set | frozenset):
         return list(value)
-    return checked_json(value.value if isinstance(value, _NamedTuple) else value)
+    return value.convert() if isinstance(value, _Unchecked) else checked_json(value)
 
 
 _JSON_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_builtins_of)
