@@ -12,6 +12,7 @@ from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
 import msgspec
+import pydantic
 import pytest
 
 from retinue.errors import BadRequest, WrongType
@@ -36,11 +37,6 @@ class Session:
 class Point(msgspec.Struct, rename="upper"):
     x: float
     plan: Plan
-
-
-@pytest.fixture
-def pydantic():
-    return pytest.importorskip("pydantic")
 
 
 @pytest.mark.parametrize(
@@ -148,7 +144,7 @@ def test_a_value_that_would_not_return_is_refused(client, value):
 
 
 @pytest.mark.full
-def test_a_pydantic_model_returns_whole(client, pydantic):
+def test_a_pydantic_model_returns_whole(client):
     class User(pydantic.BaseModel, strict=True, extra="forbid"):
         name: str = pydantic.Field(alias="userName")
         city: str = pydantic.Field("nowhere", serialization_alias="town")
@@ -169,7 +165,7 @@ def test_a_pydantic_model_returns_whole(client, pydantic):
 
 
 @pytest.mark.full
-def test_a_pydantic_model_that_would_lose_a_field_is_refused(client, pydantic):
+def test_a_pydantic_model_that_would_lose_a_field_is_refused(client):
     class Account(pydantic.BaseModel):
         password: pydantic.SecretStr | None = None
         note: str = ""
@@ -185,7 +181,7 @@ def test_a_pydantic_model_that_would_lose_a_field_is_refused(client, pydantic):
 
 @pytest.mark.full
 @pytest.mark.parametrize("place", ["alone", "list", "dataclass", "alias", "text"])
-def test_pydantic_validates_its_dataclass_in_any_place(client, pydantic, place):
+def test_pydantic_validates_its_dataclass_in_any_place(client, place):
     @pydantic.dataclasses.dataclass
     class User:
         age: int = pydantic.Field(default=0, ge=0)
@@ -211,7 +207,7 @@ def test_pydantic_validates_its_dataclass_in_any_place(client, pydantic, place):
 
 
 @pytest.mark.full
-def test_a_pydantic_dataclass_is_written_by_pydantic_or_refused(client, pydantic):
+def test_a_pydantic_dataclass_is_written_by_pydantic_or_refused(client):
     @pydantic.dataclasses.dataclass(config={"ser_json_bytes": "base64", "val_json_bytes": "base64"})
     class Site:
         url: pydantic.AnyUrl
@@ -230,7 +226,7 @@ def test_a_pydantic_dataclass_is_written_by_pydantic_or_refused(client, pydantic
 
 
 @pytest.mark.full
-def test_pydantic_never_takes_stored_base64_for_the_bytes_themselves(client, pydantic):
+def test_pydantic_never_takes_stored_base64_for_the_bytes_themselves(client):
     @pydantic.dataclasses.dataclass
     class Token:
         data: bytes
@@ -253,7 +249,7 @@ def test_pydantic_never_takes_stored_base64_for_the_bytes_themselves(client, pyd
 
 
 @pytest.mark.full
-def test_only_the_data_of_a_model_must_read_back(client, pydantic):
+def test_only_the_data_of_a_model_must_read_back(client):
     class Visit(pydantic.BaseModel):
         at: datetime
         _id: UUID = pydantic.PrivateAttr(default_factory=uuid4)
