@@ -90,10 +90,12 @@ class Writing(Retries):
         key = arguments.key_text(key)
         if ttl is not None:
             body, headers = json_body(value_fields(value) | _ttl_field(ttl), key), {"Content-Type": JSON}
+        elif type(value) is str:
+            body, headers = json_body({"value": value}, key, is_text=True), {"Content-Type": JSON}
         elif isinstance(value, arguments.BYTES_TYPES):
             body, headers = bytes(value), {"Content-Type": "application/octet-stream"}
         else:
-            body, headers = json_body(value_fields(value), key, is_text=type(value) is str), {"Content-Type": JSON}
+            body, headers = json_body(value_fields(value), key), {"Content-Type": JSON}
         if if_absent:
             headers["If-None-Match"] = "*"
         write = _Write("PUT", "/kv/", key, body, headers, is_conditional=bool(if_absent))
