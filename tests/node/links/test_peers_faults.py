@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import itertools
+import socket
 import time
 from collections.abc import AsyncIterator
 
@@ -33,6 +35,12 @@ async def listener(sends: bytes = b"") -> AsyncIterator[tuple[Member, asyncio.Ev
     yield Member("follower1", f"127.0.0.1:{server.sockets[0].getsockname()[1]}", ""), connected
     server.close()
     await server.wait_closed()
+
+
+async def pass_turns(count: int) -> None:
+    """Let the event loop run this many iterations."""
+    for _ in range(count):
+        await asyncio.sleep(0)
 
 
 @in_loop
@@ -157,11 +165,25 @@ async def test_links_closed_while_dialing_do_not_block_stopping() -> None:
         for turns in range(60):
             leader.peers.close_links()
             leader.peers.open_links()
-            for _turn in range(turns % 12):
-                await asyncio.sleep(0)
+            await pass_turns(turns % 12)
         leader.peers.close_links()
         async with asyncio.timeout(10):
             await leader.peers.stop()
+
+
+@pytest.mark.parametrize("tls", [False, True])
+@in_loop
+async def test_a_node_stops_at_any_moment_of_a_dial_to_a_peer_that_stops_too(tls: bool) -> None:
+    for turns_of_peer, further_turns in itertools.product(range(8), range(4)):
+        with socket.create_server(("127.0.0.1", 0)) as port:
+            leader = LinkedNode("leader", tls=tls)
+            await leader.peers.start()
+            leader.peers.set_members((leader.member, Member("follower1", f"127.0.0.1:{port.getsockname()[1]}", "")))
+            leader.peers.open_links()
+            await pass_turns(turns_of_peer)
+        await pass_turns(further_turns)
+        await asyncio.wait_for(leader.peers.stop(), 10)
+        assert not leader.peers._links
 
 
 @in_loop

@@ -80,8 +80,12 @@ def stop_cleanly(cluster: Cluster) -> None:
     processes = {name: cluster.process(name) for name in cluster.names if cluster.running(name)}
     started_s = time.monotonic()
     cluster.stop()
-    codes = {name: process.wait(0) for name, process in processes.items()}
-    assert codes == dict.fromkeys(processes, 0), f"after {time.monotonic() - started_s:.1f} s: {codes}"
+    taken_s = time.monotonic() - started_s
+    for name, process in processes.items():
+        code = process.wait(0)
+        assert code == 0, (
+            f"{name} ended with {code} after {taken_s:.1f} s: {cluster.log_file(name).read_text()[-4000:]}"
+        )
 
 
 def verify(cluster: Cluster, history: Sequence[Operation]) -> None:
