@@ -124,7 +124,7 @@ def no_longer_positive():
         (box(dict, {7: "x"}), "Box.part.0.0 would read back as str, not as int"),
         (box(list[int], (1,)), "Box.part would read back as list, not as tuple"),
         (box(list[float | None], [float("inf")]), "Box.part.0 is inf, which JSON lacks"),
-        (box(User | Parcel, User("ada")), "Box.part could not be read back .*give it an annotation"),
+        (box(User | Parcel, User("ada")), "Box.part could not be read back .*use only annotations"),
         (box(UUID | str, "x"), "Box.part could not be read back"),
         (box(Counter[str], Counter("a")), "Box.part could not be read back"),
         (box(str, None), "Box.part could not be read back .*Expected `str`, got `null`.*give it a value"),

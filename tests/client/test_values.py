@@ -242,9 +242,9 @@ def test_pydantic_never_takes_stored_base64_for_the_bytes_themselves(client):
 
     client.put("k", {"data": msgspec.to_builtins(b"abc")})
     for value_type in Token, Outer:
-        with pytest.raises(BadRequest, match='val_json_bytes to "base64"'):
+        with pytest.raises(BadRequest, match=r'val_json_bytes to "base64"\.$'):
             client.get("k", type=value_type)
-        with pytest.raises(BadRequest, match='val_json_bytes to "base64"'):
+        with pytest.raises(BadRequest, match=r'val_json_bytes to "base64"\.$'):
             client.put("k", value_type(b"abc"))
 
 

@@ -18,6 +18,17 @@ UNSUPPORTED = (TypeError, NameError, NotImplementedError)
 _DUMP_OPTIONS: dict[str, Any] = {"mode": "json", "by_alias": False, "round_trip": True, "warnings": False}
 
 
+class _AmbiguousBytesError(TypeError):
+    """A type has bytes that msgspec stores as base64, and pydantic would take that text for the bytes themselves."""
+
+
+def cure_for_unsupported(error: Exception) -> str:
+    """What a program can do about one of the `UNSUPPORTED` errors."""
+    if isinstance(error, _AmbiguousBytesError):
+        return 'keep them in a pydantic dataclass whose config sets ser_json_bytes and val_json_bytes to "base64"'
+    return "use only annotations that are defined at run time, and that msgspec or pydantic supports"
+
+
 class Parameter:
     """The stand-in for a type parameter of a generic class. Any JSON can be read as one."""
 
@@ -80,10 +91,7 @@ def _adapter(value_type: Any) -> Any:
     if not any(hasattr(each, "__is_pydantic_dataclass__") for each in _named_types(value_type, set())):
         return None
     if not {bytes, bytearray}.isdisjoint(_named_types(value_type, set(), skips=_has_base64)):
-        raise TypeError(  # msgspec stores base64, which pydantic would take for the bytes themselves.
-            "with a pydantic dataclass, bytes must be in such a class, and its config must set ser_json_bytes and "
-            'val_json_bytes to "base64"'
-        )
+        raise _AmbiguousBytesError("it has a pydantic dataclass, and bytes that pydantic would misread")
     import pydantic  # It is installed, because the program has such a class.
 
     try:

@@ -14,7 +14,7 @@ from uuid import UUID
 
 import msgspec
 
-from retinue.client.conversion import UNSUPPORTED, Parameter, from_json, to_text
+from retinue.client.conversion import UNSUPPORTED, Parameter, cure_for_unsupported, from_json, to_text
 from retinue.client.interruptions import reraise_interruption
 from retinue.client.parts import (
     ARRAYS,
@@ -187,7 +187,7 @@ def _unreadable(value: object, error: Exception) -> NotStorableError:
         return NotStorableError(message)
     path, reason = type(value).__name__ + _unreadable_field(value), str(error) or type(error).__name__
     if isinstance(error, UNSUPPORTED):
-        cure = "give it an annotation that is defined at run time, and that msgspec or pydantic supports"
+        cure = cure_for_unsupported(error)
     else:
         cure = "give it a value that its annotation and its checks allow"
     return NotStorableError(f"{path} could not be read back ({reason}): {cure}")

@@ -12,7 +12,7 @@ from uuid import UUID
 import msgspec
 
 from retinue.client.arguments import BYTES_TYPES
-from retinue.client.conversion import UNSUPPORTED, from_json, from_text
+from retinue.client.conversion import UNSUPPORTED, cure_for_unsupported, from_json, from_text
 from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.client.parts import is_record
 from retinue.client.results import KeyValue
@@ -114,8 +114,7 @@ def supported(key: str, value_type: Any) -> Iterator[None]:
     except UNSUPPORTED as error:
         reraise_interruption(error)
         raise BadRequest(
-            f"Key {key!r} cannot be read as {_name_of(value_type)} ({error}): give a type whose annotations are "
-            "all defined at run time, and supported by msgspec or pydantic."
+            f"Key {key!r} cannot be read as {_name_of(value_type)} ({error}): {cure_for_unsupported(error)}."
         ) from None
 
 
