@@ -5,9 +5,8 @@ and times. So the value's JSON from before the function is compared with that fr
 are applied to the stored JSON.
 
 An object that the function keeps or moves takes its stored JSON along. A new object, such as a changed copy, takes that
-of the object of its class whose field or key it has got. A copy in any other place cannot be told from an unrelated
-object. So an update is refused if an object with unknown fields has more than one possible successor, or only such an
-uncertain one.
+of the object of its class whose field or key it has got. A new object in any other place may be a copy too, or may be
+unrelated. The update is refused if it would have to guess which object gets an unknown field.
 """
 
 from collections import defaultdict, deque
@@ -41,11 +40,8 @@ def merged(document: StoredDocument, value: object, after: object) -> object:
     """The stored JSON with the changes that lead to `value`, whose JSON is `after`. Raises `UnknownFieldError`."""
     merge = _Merge(document)
     result = merge.part(document.root, value, after)
-    for origin in document.root.with_unknown_fields(merge.whole):
-        if merge.may_misplace(origin):
-            raise UnknownFieldError(origin.unknown)
-    if shared := [origin.unknown for origin in merge.surviving & merge.inherited if origin.unknown]:
-        raise UnknownFieldError(min(shared))
+    if paths := merge.doubtful_fields():
+        raise UnknownFieldError(paths[0])
     return result
 
 
@@ -54,11 +50,11 @@ class _Merge:
 
     def __init__(self, document: StoredDocument) -> None:
         self._document = document
-        self.whole: set[Origin] = set()
+        self._whole: set[Origin] = set()
         """The origins that the result has unchanged."""
-        self.surviving: set[Origin] = set()
+        self._surviving: set[Origin] = set()
         """The origins whose own objects are in the result."""
-        self.inherited: set[Origin] = set()
+        self._inherited: set[Origin] = set()
         """The origins that a new object with other data has taken."""
         self._rewritten: set[Origin] = set()
         """The origins that have changed, and whose stored JSON could not be used."""
@@ -67,14 +63,20 @@ class _Merge:
         self._stray_kinds: set[tuple[type, str]] = set()
         """The `_kinds` of the new objects that have taken no origin."""
 
-    def may_misplace(self, origin: Origin) -> bool:
-        """Whether the unknown fields of an origin that is not kept whole may be lost, or be at the wrong object."""
+    def doubtful_fields(self) -> list[str]:
+        """The paths of the unknown fields that the result may have lost, duplicated, or given to the wrong object."""
+        changed = self._document.root.with_unknown_fields(self._whole)
+        misplaced = [origin.unknown for origin in changed if self._may_misplace(origin)]
+        duplicated = [origin.unknown for origin in self._surviving & self._inherited if origin.unknown]
+        return misplaced + sorted(duplicated)
+
+    def _may_misplace(self, origin: Origin) -> bool:
         if origin in self._rewritten:
             return True
-        if origin in self.surviving:
+        if origin in self._surviving:
             return False
         kinds = _kinds(origin.value, origin.before)
-        if origin in self.inherited:
+        if origin in self._inherited:
             return origin is not self._document.root and not kinds.isdisjoint(self._stray_kinds)
         return not kinds.isdisjoint(self._new_kinds)
 
@@ -83,11 +85,11 @@ class _Merge:
         if not isinstance(after, CONTAINERS):
             return after
         if origin := self._document.origins.get(id(value)):
-            self.surviving.add(origin)
+            self._surviving.add(origin)
         else:
             origin = self._origin_of_new(place, value, after, is_element=is_element)
         if origin is not None and _is_same(origin.before, after, value):
-            self.whole.add(origin)
+            self._whole.add(origin)
             return origin.stored
         if origin is not None and not (origin.is_paired and type(origin.before) is type(after)):
             self._rewritten.add(origin)
@@ -103,7 +105,7 @@ class _Merge:
                 return place
             # A position identifies no object, so its unknown fields must not pass to another one.
             if not (is_element and any(place.with_unknown_fields())):
-                self.inherited.add(place)
+                self._inherited.add(place)
                 if place is not self._document.root:
                     self._new_kinds |= kinds
                 return place
