@@ -6,7 +6,7 @@ are applied to the stored JSON.
 
 An object that the function keeps or moves takes its stored JSON along. A new object, such as a changed copy, takes that
 of the object of its class whose field or key it has got. A new object in any other place may be a copy too, or may be
-unrelated. The update is refused if it would have to guess which object gets an unknown field.
+unrelated. The update is refused if that object could be the successor of one with unknown fields.
 """
 
 from collections import defaultdict, deque
@@ -142,14 +142,29 @@ class _Merge:
             for stored, before in zip(origin.stored, origin.before, strict=True):
                 if not isinstance(before, CONTAINERS):
                     spellings[_encoded(before)].append(stored)
-        elements = []
+        elements, places = [], _distinct_places(origin)
         for index, (element, part) in enumerate(zip(numbered_parts(value, after), after, strict=True)):
             if isinstance(part, CONTAINERS):
-                elements.append(self.part(origin.parts.get(index), element, part, is_element=True))
+                elements.append(self.part(places.get(index), element, part, is_element=True))
             else:
                 spelt = spellings.get(_encoded(part)) if spellings else None
                 elements.append(spelt.popleft() if spelt else part)
         return elements
+
+
+def _distinct_places(origin: Origin) -> dict[str | int, Origin]:
+    """The origins of a list's elements by position, without those that differ from another only in unknown fields.
+
+    A copy of such an element would look like a copy of the other one.
+    """
+    doubtful = {_encoded(part.before) for part in origin.parts.values() if any(part.with_unknown_fields())}
+    if not doubtful:
+        return origin.parts
+    stored_forms: defaultdict[bytes, set[bytes]] = defaultdict(set)
+    for part in origin.parts.values():
+        stored_forms[_encoded(part.before)].add(_encoded(part.stored))
+    doubtful = {before for before in doubtful if len(stored_forms[before]) > 1}
+    return {index: part for index, part in origin.parts.items() if _encoded(part.before) not in doubtful}
 
 
 def _may_be_copy(value: object, original: object) -> bool:
