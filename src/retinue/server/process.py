@@ -289,10 +289,10 @@ def _watch_open_files(logged: bool = False) -> None:
 
 def _log_slow_shutdown() -> None:
     """Log the tasks that delay shutdown, and let a second signal terminate the process immediately."""
-    for task in asyncio.all_tasks():
-        log.warning("shutdown is slow; still running: %s", asyncio.format_call_graph(task))
     for number in STOP_SIGNALS:
         asyncio.get_running_loop().remove_signal_handler(number)
+    for task in asyncio.all_tasks():
+        log.warning("shutdown is slow; still running: %s", asyncio.format_call_graph(task))
 
 
 def _read_secret(settings: Settings) -> bytes:

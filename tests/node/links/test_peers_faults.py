@@ -187,6 +187,18 @@ async def test_a_node_stops_at_any_moment_of_a_dial_to_a_peer_that_stops_too(tls
 
 
 @in_loop
+async def test_a_connection_that_arrives_while_a_node_stops_is_closed() -> None:
+    for turns in range(30):
+        node = LinkedNode("follower1")
+        await node.peers.start()
+        with socket.create_connection(("127.0.0.1", node.peers.port)):
+            await pass_turns(turns % 6)
+            await node.peers.stop()
+            await pass_turns(6)
+            assert not node.peers._links
+
+
+@in_loop
 async def test_a_silent_link_is_dialed_again_if_this_machine_has_lost_its_address():
     async with linked("leader", "follower1", peer_timeout_ms=600_000) as (leader, _):
         dead = leader.peers.dialed_link("follower1")
