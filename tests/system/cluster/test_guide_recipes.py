@@ -45,6 +45,14 @@ def pay_with(client):
     return names["pay"]
 
 
+def test_a_payment_does_not_cut_off_the_fraction_of_a_balance(retinue_cluster):
+    client, user = retinue_cluster.client(), uuid4()
+    client.put(f"accounts/{user}", 10.5)
+    with pytest.raises(ValueError, match=r"10\.5"):
+        pay_with(client)(uuid4(), user, 1)
+    assert client.get(f"accounts/{user}").value == 10.5
+
+
 def test_a_payment_is_refused_only_if_it_was_not_made(retinue_cluster):
     client, user = retinue_cluster.client(), uuid4()
     pay, account = pay_with(client), f"accounts/{user}"
