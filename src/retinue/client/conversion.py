@@ -25,7 +25,7 @@ class _AmbiguousBytesError(TypeError):
 def cure_for_unsupported(error: Exception) -> str:
     """What a program can do about one of the `UNSUPPORTED` errors."""
     if isinstance(error, _AmbiguousBytesError):
-        return 'keep them in a pydantic dataclass whose config sets ser_json_bytes and val_json_bytes to "base64"'
+        return 'keep the bytes in a pydantic dataclass whose config sets ser_json_bytes and val_json_bytes to "base64"'
     return "use only annotations that are defined at run time, and that msgspec or pydantic supports"
 
 
