@@ -159,9 +159,10 @@ def test_on_listed_is_awaited_after_the_last_initial_key(client: Client, leader:
     assert (asyncio.run(count_calls_before_each_key()), seen) == ([0, 0], [version])
 
 
-def test_only_the_versions_in_the_history_are_positions(client: Client, until_end) -> None:
+def test_only_the_versions_in_the_history_are_positions(client: Client, leader: Served, until_end) -> None:
     versions = [client.batch({f"a/{number}a": 1, f"a/{number}b": 1}).version for number in range(25)]
     oldest = client.put(END, 1).version - 20
+    wait_until(lambda: leader("GET", "/status").json()["floor"] >= oldest - 1, "the log is truncated")
     assert len(until_end(since=oldest)) == 2 * (versions[-1] - oldest + 1)
     with pytest.raises(Compacted):
         until_end(since=oldest - 1)

@@ -279,7 +279,7 @@ def test_the_log_is_dropped_only_when_all_slices_are_saved() -> None:
     floors = [save.floor for step in steps for save in only(step, DropLog)]
     assert only(steps[1], DropLog) == []
     assert floors == sorted(floors)
-    assert (len(floors), floors[-1]) == (8, 8)
+    assert (len(floors), floors[-1], compaction.horizon) == (7, 7, 8)
 
 
 def test_a_small_log_is_left_alone() -> None:
@@ -309,7 +309,8 @@ def test_a_restart_applies_only_the_log_that_the_last_checkpoint_lacks() -> None
 
 def test_a_node_in_memory_drops_the_log_without_a_checkpoint() -> None:
     compaction = Compaction(written(10), retention=4, log_bytes=10_000, slice_bytes=0)
-    assert [save for _ in range(10) for save in compaction.advance()] == [DropLog(floor) for floor in range(1, 7)]
+    assert [save for _ in range(10) for save in compaction.advance()] == [DropLog(floor) for floor in range(1, 6)]
+    assert compaction.horizon == 6  # Its own entry stays.
 
 
 def test_no_checkpoint_is_saved_while_the_disk_is_low() -> None:

@@ -14,8 +14,8 @@ space. A busy workload that only overwrites never gets there, so its file keeps 
 checkpoint. No checkpoint begins while deletes free more than the log grows: it would save keys that are about to go.
 
 The *history* is the part of the log that watches may begin in. It ends at the `horizon`, whether or not a checkpoint
-has let the older entries go yet. Age and shrinking leave the horizon's own entry in the log, for a watcher that has
-stopped among its changes.
+has let the older entries go yet. The horizon's own entry stays in the log, for a watcher that has stopped among its
+changes.
 
 A restart loads the slices in the order in which they were written, then replays the log. An incomplete checkpoint is
 harmless, because the log still has everything since the previous one.
@@ -178,7 +178,7 @@ class Compaction:
         log, ended = self._log, max(self.aged, self._outweighed) - 1
         shrink = self._is_shrinking = self._is_shrinking or log.floor < min(log.covered, ended)
         too_large = math.ceil(self._interpolate(_BYTES, log.written_bytes - self._log_bytes))
-        unneeded = min(log.covered, max(log.trusted - self._retention, too_large, ended))
+        unneeded = min(log.covered, max(self.horizon - 1, too_large))
         budget = budget if self.store_is_behind else self._paced(budget)
         floor = min(unneeded, 1 + int(self._interpolate(_BYTES, self._floor_bytes + budget)))
         kept_bytes = log.written_bytes - self._floor_bytes
