@@ -250,6 +250,7 @@ def test_elements_that_differ_only_in_unknown_fields_are_told_apart(client):
         ({"gift": A}, Order, lambda it: Order([replace(it.gift)], gift=Line("new")), "gift.color"),
         ({"type": "Sparse", "x": 1}, Sparse | Other, lambda _: Other(), "x"),
         ([{"type": "Sparse", "x": 1}], list[Sparse | Other], lambda _: [Other()], "0.x"),
+        ([{"type": "Sparse", "x": x} for x in (1, 2)], list[Sparse | Other], lambda _: [Other(), Other()], "0.x"),
         ({"x": A}, dict[str, Line], lambda it: {"z": replace(it["x"], sku="z")}, "x.color"),
         ([{"name": "a", "age": 3}], list[Named], lambda it: [it[0] | {"name": "b"}], "0.age"),
     ],

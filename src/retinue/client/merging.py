@@ -58,6 +58,8 @@ class _Merge:
         """The origins that a new object with other data has taken."""
         self._rewritten: set[Origin] = set()
         """The origins that have changed, and whose stored JSON could not be used."""
+        self._lookalikes: set[Origin] = set()
+        """The origins that no new object may take, because it could as well be a copy of another element."""
         self._new_kinds: set[tuple[type, str]] = set()
         """The `_kinds` of the new objects below the root, and those of the objects that they have displaced."""
         self._stray_kinds: set[tuple[type, str]] = set()
@@ -100,7 +102,7 @@ class _Merge:
     def _origin_of_new(self, place: Origin | None, value: object, after: Any, *, is_element: bool) -> Origin | None:
         """The origin that an object which the function has made takes: that of its place, or none."""
         kinds = _kinds(value, after)
-        if place is not None and _may_be_copy(value, place.value):
+        if place is not None and place not in self._lookalikes and _may_be_copy(value, place.value):
             if _is_same(place.before, after, value):
                 return place
             # A position identifies no object, so its unknown fields must not pass to another one.
@@ -142,29 +144,30 @@ class _Merge:
             for stored, before in zip(origin.stored, origin.before, strict=True):
                 if not isinstance(before, CONTAINERS):
                     spellings[_encoded(before)].append(stored)
-        elements, places = [], _distinct_places(origin)
+        self._lookalikes |= _lookalikes_in(origin)
+        elements = []
         for index, (element, part) in enumerate(zip(numbered_parts(value, after), after, strict=True)):
             if isinstance(part, CONTAINERS):
-                elements.append(self.part(places.get(index), element, part, is_element=True))
+                elements.append(self.part(origin.parts.get(index), element, part, is_element=True))
             else:
                 spelt = spellings.get(_encoded(part)) if spellings else None
                 elements.append(spelt.popleft() if spelt else part)
         return elements
 
 
-def _distinct_places(origin: Origin) -> dict[str | int, Origin]:
-    """The origins of a list's elements by position, without those that differ from another only in unknown fields.
-
-    A copy of such an element would look like a copy of the other one.
-    """
-    doubtful = {_encoded(part.before) for part in origin.parts.values() if any(part.with_unknown_fields())}
-    if not doubtful:
-        return origin.parts
-    stored_forms: defaultdict[bytes, set[bytes]] = defaultdict(set)
+def _lookalikes_in(origin: Origin) -> set[Origin]:
+    """The elements of a list that differ from another one only in unknown fields."""
+    if not any(origin.with_unknown_fields()):
+        return set()
+    groups: defaultdict[bytes, list[Origin]] = defaultdict(list)
     for part in origin.parts.values():
-        stored_forms[_encoded(part.before)].add(_encoded(part.stored))
-    doubtful = {before for before in doubtful if len(stored_forms[before]) > 1}
-    return {index: part for index, part in origin.parts.items() if _encoded(part.before) not in doubtful}
+        groups[_encoded(part.before)].append(part)
+    lookalikes = set()
+    for group in groups.values():
+        differs = len(group) > 1 and len({_encoded(part.stored) for part in group}) > 1
+        if differs and any(any(part.with_unknown_fields()) for part in group):
+            lookalikes.update(group)
+    return lookalikes
 
 
 def _may_be_copy(value: object, original: object) -> bool:
