@@ -117,8 +117,10 @@ class Service:
                 raise Refused(f"The id {payment_id!r} belongs to another payment: give each payment its own id.")
             if source is None or target is None:
                 raise Refused("Both users need an account.")
-            # A shell or a Redis client stores text. Without `str`, a fraction would be cut off in silence.
-            balance, payee_balance = int(str(source.value)), int(str(target.value))
+            try:  # A shell or a Redis client stores text. Without `str`, a fraction would be cut off in silence.
+                balance, payee_balance = int(str(source.value)), int(str(target.value))
+            except ValueError:
+                raise Refused("A balance is not an integer: correct it first.") from None
             if balance < amount:
                 raise Refused(f"The balance is only {balance}.")
             with suppress(ConditionFailed):  # Another transfer came first, perhaps this very payment: read again.

@@ -54,6 +54,10 @@ def test_a_transfer_needs_money_another_account_and_no_maintenance(app, retinue_
     retinue_node.client().batch({"accounts/ada": "100", "accounts/alan": "100"})  # as `retinue put` stores them
     paths = "alan/70", "alan/70", "alan/0", "ada/1", "nobody/1"
     assert [transfer(ada, path) for path in paths] == [204, 409, 409, 409, 409]
+    retinue_node.client().put("accounts/alan", 170.5)
+    assert transfer(ada, "alan/1") == 409
+    assert retinue_node.client().get("accounts/alan").value == 170.5
+    retinue_node.client().put("accounts/alan", 170)
     retinue_node.client().put("flags/maintenance", True)
     assert transfer(ada, "alan/1") == 503
     assert logged_in(app, "ada").get("/balances?user=ada&user=nobody&user=alan").json == {"ada": 30, "alan": 170}
