@@ -14,8 +14,8 @@ space. A busy workload that only overwrites never gets there, so its file keeps 
 checkpoint. No checkpoint begins while deletes free more than the log grows: it would save keys that are about to go.
 
 The *history* is the part of the log that watches may begin in. It ends at the `horizon`, whether or not a checkpoint
-has let the older entries go yet. The horizon's own entry stays in the log, for a watcher that has stopped among its
-changes.
+has let the older entries go yet. Unless the log exceeds `log_bytes`, the horizon's own entry stays in it, for a watcher
+that has stopped among its changes.
 
 A restart loads the slices in the order in which they were written, then replays the log. An incomplete checkpoint is
 harmless, because the log still has everything since the previous one.
