@@ -98,12 +98,17 @@ class ForkServers:
         return None
 
     def _start_server(self):
+        """Start a server in a process group of its own, which Ctrl-C does not reach, but in the session of the tests.
+
+        Linux shares the CPU equally between sessions. If Python cannot spawn sessions, a server's session would have
+        one share for all of its forks and their children, such as a dashboard with six practice nodes.
+        """
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         channel, remote = socket.socketpair()
         with remote:
             command = [sys.executable, "-P", SERVER, str(remote.fileno())]
             server = subprocess.Popen(
-                command, env=self._environment, start_new_session=True, pass_fds=[remote.fileno()], **pipes
+                command, env=self._environment, process_group=0, pass_fds=[remote.fileno()], **pipes
             )
         server.channel = channel  # for the descriptors that a new process inherits
         return server

@@ -26,7 +26,7 @@ def observe_node(port, log):
         seen |= {name: (proc / name).readlink() for name in ("cwd", "exe", "fd/0", "fd/1", "fd/2")}
         seen |= re.findall(r"(PPid|SigBlk|SigCgt):(.*)", (proc / "status").read_text())
         seen["pipes"] = sum(file.is_fifo() for file in (proc / "fd").iterdir())
-        seen["leads a session"] = os.getsid(node.pid) == node.pid
+        seen["session"] = {node.pid: "its own", os.getsid(0): "that of the tests"}.get(os.getsid(node.pid))
     finally:
         node.terminate()
     log.unlink()
