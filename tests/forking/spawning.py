@@ -100,8 +100,8 @@ class ForkServers:
     def _start_server(self):
         """Start a server in a process group of its own, which Ctrl-C does not reach, but in the session of the tests.
 
-        Linux shares the CPU equally between sessions. If Python cannot spawn sessions, a server's session would have
-        one share for all of its forks and their children, such as a dashboard with six practice nodes.
+        With autogroup scheduling, Linux shares the CPU equally between sessions. If Python cannot spawn sessions, forks
+        stay in their server's session. In a session of its own, a server and all its descendants would have one share.
         """
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         channel, remote = socket.socketpair()

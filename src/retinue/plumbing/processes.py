@@ -53,7 +53,7 @@ def spawn(
     user: int | None = None,
     log_flags: int = 0,
 ) -> psutil.Process:
-    """Start a process in a new process group, without input, with its standard error appended to `log_file`.
+    """Start a process in a new session, without input, with its standard error appended to `log_file`.
 
     Standard output is discarded: it may contain secrets, such as the dashboard's token. The process inherits no files
     but the `descriptors`: it may outlive a web server, whose listening socket it would keep open.
