@@ -18,6 +18,7 @@ from rq.scheduler import RQScheduler
 
 from retinue import LocalCluster
 from retinue.cli import main
+from retinue.node.driver.ticker import TICK_S
 from retinue.node.limits import JOB_S
 from retinue.plumbing.settings import MIB
 from retinue.plumbing.status import JOBS_PAUSED
@@ -26,6 +27,9 @@ from tests.system.queues.test_full_store import count_accepted
 from tests.waiting import wait_until
 
 JOB_BYTES = 200_000
+
+POP_TIMEOUT_S = 10 * TICK_S
+"""Just below the pause of jobs, a pop waits for the tick after the last job's pop receipt has been removed."""
 
 # With steps of 8 MiB, this store has the proportions of one of 1 GiB: its reserve is 19 % of its limit.
 REAL_PROPORTIONS = {"max_data_bytes": 64 * MIB, "entry_limit_bytes": MIB}
@@ -84,7 +88,7 @@ class Outage:
 def test_an_outage_stays_within_the_bound_and_loses_no_job(start_leader, caplog, settings, error_bytes, errors_fit):
     caplog.set_level("CRITICAL", "huey")
     served = start_leader(memory=True, **settings)
-    connect = partial(huey.RedisHuey, host="127.0.0.1", port=served.resp.port, read_timeout=0.05)
+    connect = partial(huey.RedisHuey, host="127.0.0.1", port=served.resp.port, read_timeout=POP_TIMEOUT_S)
     outage, node, peak_bytes = Outage(connect, JOB_BYTES, error_bytes), served.node, 0
     while outage.run_next():
         peak_bytes = max(peak_bytes, node.memory.data_bytes)
@@ -122,7 +126,7 @@ def test_paused_jobs_and_a_refused_outcome_are_reported_with_their_cure(capsys):
     settings = {"tls": True, "require_token": True, "resp": True, "max_data_bytes": 100_000}
     with LocalCluster(1, **settings) as cluster, cluster.client() as http:
         url = application_url(cluster).with_token()
-        connect = partial(huey.RedisHuey, "shop", url=cluster.proxy_url, read_timeout=0.05)
+        connect = partial(huey.RedisHuey, "shop", url=cluster.proxy_url, read_timeout=POP_TIMEOUT_S)
         outage = Outage(connect, job_bytes=5000, error_bytes=80_000)
         assert (checks(), JOBS_PAUSED in printed("status")) == ({"data_limit"}, False)
         held = outage.queue.dequeue()
