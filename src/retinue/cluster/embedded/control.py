@@ -14,6 +14,7 @@ from retinue.cluster.embedded.access import EmbeddedCluster
 from retinue.cluster.local.healing import HealingDeadline
 from retinue.cluster.local.health import START_TIMEOUT_S, poll
 from retinue.errors import ClusterError, Conflict, RetinueError
+from retinue.plumbing.starting import StartDeadline
 from retinue.plumbing.status import Status
 
 log = logging.getLogger("retinue")
@@ -181,7 +182,7 @@ class ControlledCluster(EmbeddedCluster):
                     return f"{name} does not follow {leader.node}."
             return why_not_ready(leader, [statuses[name] for name in linked])
 
-        self._wait(why_not, self.nodes.names, timeout_s)
+        self._wait(why_not, self.nodes.names, StartDeadline(timeout_s))
         return seen[0]
 
     def _can_commit(self, leader: Status, followers: list[Status]) -> bool:
@@ -221,12 +222,13 @@ class ControlledCluster(EmbeddedCluster):
 
         self._wait(why_not, names)
 
-    def _wait(self, why_not: Callable[[], str], names: Sequence[str], timeout_s: float = START_TIMEOUT_S) -> None:
+    def _wait(self, why_not: Callable[[], str], names: Sequence[str], deadline: StartDeadline | None = None) -> None:
         """Poll until `why_not` returns "". On timeout, raise an error with its last reason and the logs of `names`.
 
         A crash of one of these nodes ends the wait at once. Each crash ends only one wait, so that a later call can
-        wait for the other nodes.
+        wait for the other nodes. The default `deadline` is renewed while one of them is still starting.
         """
+        deadline = deadline or self.nodes.health.start_deadline(names, START_TIMEOUT_S)
 
         def why_not_unless_failed() -> str:
             if reason := why_not():
@@ -235,8 +237,8 @@ class ControlledCluster(EmbeddedCluster):
                     raise self.exit_failure(crashed)
             return reason
 
-        if reason := poll(why_not_unless_failed, timeout_s):
-            raise self.failure(f"After {timeout_s:g} s: {reason}", names)
+        if reason := poll(why_not_unless_failed, deadline):
+            raise self.failure(f"After {deadline.timeout_s:g} s: {reason}", names)
 
     # --- requests ---
 

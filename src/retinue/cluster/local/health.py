@@ -17,16 +17,17 @@ from retinue.cluster.local.supervisor import Supervisor
 from retinue.errors import ClusterError, RetinueError, SettingsError
 from retinue.plumbing.clock import now_s
 from retinue.plumbing.polling import Polls
+from retinue.plumbing.starting import StartDeadline
 
 START_TIMEOUT_S = 30.0
 HEALTH_TIMEOUT_S = 2.0
 _MIN_POLL_S, _MAX_POLL_S = 0.002, 0.03
 
 
-def poll(why_not: Callable[[], str], timeout_s: float) -> str:
-    """Call `why_not`, at first often, until it returns "". After `timeout_s`, returns its last reason."""
-    for _ in Polls(_MAX_POLL_S, timeout_s, shortest_s=_MIN_POLL_S):
-        if not (reason := why_not()):
+def poll(why_not: Callable[[], str], deadline: StartDeadline) -> str:
+    """Call `why_not`, at first often, until it returns "". Once `deadline` has passed, returns its last reason."""
+    for _ in Polls(_MAX_POLL_S, shortest_s=_MIN_POLL_S):
+        if not (reason := why_not()) or deadline.has_passed():
             break
     return reason
 
@@ -121,7 +122,7 @@ class Health:
 
         `now_and_then` is called during a long wait, and may drop nodes.
         """
-        deadline = now_s() + timeout_s
+        deadline = self.start_deadline(names, timeout_s)
         called_s = now_s()
 
         def why_not_unless_gone(name: str) -> str:
@@ -137,8 +138,12 @@ class Health:
             return reason
 
         for name in names:
-            if reason := poll(partial(why_not_unless_gone, name), deadline - now_s()):
+            if reason := poll(partial(why_not_unless_gone, name), deadline):
                 raise ClusterError(f"{name} is running but did not become healthy within {timeout_s:g} s: {reason}")
+
+    def start_deadline(self, names: Sequence[str], timeout_s: float = START_TIMEOUT_S) -> StartDeadline:
+        """A deadline that is renewed while one of these nodes is still starting."""
+        return StartDeadline(timeout_s, map(self._supervisor.find_process, names))
 
     def why_not_healthy(self, name: str, path: str = "/health") -> str:
         """Why a node fails the health check at `path`; empty if it passes."""

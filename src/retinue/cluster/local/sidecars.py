@@ -23,6 +23,7 @@ from retinue.errors import ClusterError
 from retinue.plumbing import processes
 from retinue.plumbing.files import delete_file
 from retinue.plumbing.polling import Polls
+from retinue.plumbing.starting import StartDeadline
 
 START_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 5.0
@@ -108,10 +109,11 @@ class Sidecar[R: _Record]:
         except OSError as error:
             raise ClusterError(f"The {self.name} cannot be started: {error.strerror}.") from None
         try:
-            for _ in Polls(_POLL_S, START_TIMEOUT_S):
+            deadline = StartDeadline(START_TIMEOUT_S, [process])
+            for _ in Polls(_POLL_S):
                 if (found := self.running(data_dir)) is not None:
                     return found
-                if not processes.alive(process):
+                if not processes.alive(process) or deadline.has_passed():
                     break
             raise ClusterError(f"The {self.name} did not start: {_last_words(log)}")
         except BaseException:
