@@ -10,6 +10,9 @@ import uvloop
 
 WAIT_TIMEOUT_S = 20.0
 
+PRACTICE_START_S = 90.0
+"""The six practice nodes begin in new interpreters, and need 5 s of CPU time, for which other tests compete."""
+
 
 def wait_until(
     condition: Callable[[], object],

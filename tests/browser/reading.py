@@ -4,7 +4,10 @@ import re
 
 from playwright.sync_api import Page, expect
 
+from tests.waiting import PRACTICE_START_S
+
 WAIT_MS = 20_000
+PRACTICE_START_MS = 1000 * PRACTICE_START_S
 
 
 class Reader:
@@ -27,8 +30,9 @@ class Reader:
         self.page.locator("#guide-acts").get_by_role("button", name=button, exact=True).click(timeout=WAIT_MS)
 
     def begin(self, story: str) -> None:
-        """Choose a story, or free play."""
+        """Choose a story, or free play, and wait while practice nodes start for it."""
         self.page.get_by_role("navigation").get_by_role("button", name=story, exact=True).click()
+        expect(self.page.locator("#guide-text")).not_to_contain_text("nodes are starting", timeout=PRACTICE_START_MS)
 
     def number(self, name: str) -> int:
         """A number of the tally: `acknowledged`, `refused`, `unknown` or `lost`."""

@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 from retinue.cluster.local.cluster import Cluster
 from retinue.dashboard import process
 from retinue.plumbing.ports import free_ports
-from tests.browser.reading import Reader
+from tests.browser.reading import PRACTICE_START_MS, Reader
 from tests.dashboard.conftest import Live, unchanging_facts
 from tests.dashboard.test_process import dashboard, start_apart
 
@@ -54,7 +54,7 @@ def reading(browser, address):
 @contextmanager
 def begun(reader, own, story):
     """Begin a story, and yield a client of its practice cluster."""
-    with reader.page.expect_response("**/practice") as response:
+    with reader.page.expect_response("**/practice", timeout=PRACTICE_START_MS) as response:
         reader.begin(story)
     with closing(Live(own.cluster, own.record, response.value.json()["path"])) as practice:
         yield practice

@@ -8,14 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 import psutil
 import pytest
 
-from retinue.client.blocking import call
 from retinue.cluster.local.cluster import Cluster
 from retinue.dashboard.practice import Practice
 from retinue.errors import ClusterError, NotFound
 from retinue.plumbing import processes
 from retinue.plumbing.ports import free_ports
 from retinue.server.feed.canvas import PAINTED
-from tests.dashboard.conftest import Live, unchanging_facts
+from tests.dashboard.conftest import Live, begin_practice, unchanging_facts
 from tests.dashboard.test_process import dashboard, start_apart
 from tests.dashboard.watching import states
 from tests.waiting import in_loop, wait_until
@@ -41,15 +40,8 @@ def test_a_round_begins_on_whole_nodes_and_nothing_of_it_reaches_the_users_clust
 
 
 def test_of_rounds_that_begin_together_one_is_left(live):
-    def begin(_):
-        client = Live(live.cluster, live.record)
-        try:
-            return client("POST", "/practice").checked().json_object["path"]
-        finally:
-            client.close()
-
     with ThreadPoolExecutor(2) as threads:
-        paths = list(threads.map(begin, range(2)))
+        paths = list(threads.map(lambda _: begin_practice(live.record.port, live.record.token), range(2)))
     assert sorted(live("GET", f"{path}/status").status for path in paths) == [200, 404]
 
 
@@ -112,8 +104,8 @@ def test_a_stop_waits_for_the_practice_nodes_that_are_starting(tmp_path, capfd):
     silent, own = free_ports(2)
     with ThreadPoolExecutor(1) as thread:
         with dashboard("--url", f"127.0.0.1:{silent}", "--port", str(own), TMPDIR=str(tmp_path)) as (port, token):
-            beginning = thread.submit(call, f"127.0.0.1:{port}", "POST", "/practice", token=token, timeout_s=30)
+            beginning = thread.submit(begin_practice, port, token)
             wait_until(lambda: any(tmp_path.glob("*/leader.log")), "the first node was started")
-        assert beginning.result().status == 200
+        assert beginning.result().startswith("/practice/")
     assert list(tmp_path.iterdir()) == []
     assert "Traceback" not in capfd.readouterr().err
