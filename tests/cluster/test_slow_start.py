@@ -1,4 +1,4 @@
-"""A start outlasts its timeout while real processes are still starting, as on a busy machine."""
+"""A start outlasts its timeout while real processes are still starting, as on a busy machine, but not if they hang."""
 
 import os
 
@@ -9,6 +9,7 @@ from retinue.cluster.embedded import control
 from retinue.cluster.local import sidecars
 from retinue.cluster.local.cluster import Cluster
 from retinue.dashboard import process
+from retinue.errors import ClusterError
 from retinue.plumbing.ports import free_ports
 from tests.dashboard.test_process import start_apart
 
@@ -18,7 +19,7 @@ DELAY = f"""
 import time
 end_s = time.monotonic() + {TIMEOUT_S + 1}
 while time.monotonic() < end_s:
-    sum(range(500_000))
+    sum(range(2_000_000))
     time.sleep(0.1)
 """
 
@@ -52,3 +53,10 @@ def test_an_embedded_cluster(monkeypatch, slow_down):
     slow_down()
     with LocalCluster() as cluster:
         assert cluster.client().put("color", "blue").committed
+
+
+def test_a_node_that_hangs_before_it_listens_fails_the_start(tmp_path, monkeypatch):
+    monkeypatch.setattr(control, "START_TIMEOUT_S", TIMEOUT_S)
+    os.mkfifo(tmp_path / "tokens")
+    with pytest.raises(ClusterError, match=r"After \d+ s"):
+        LocalCluster(token_file=tmp_path / "tokens").start()

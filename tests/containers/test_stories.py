@@ -9,6 +9,7 @@ from tests.browser.conftest import browser  # noqa: F401 - a fixture
 from tests.browser.test_practice import BUTTONS, reading
 from tests.containers.compose import SERVICES
 from tests.dashboard.watching import Watching
+from tests.waiting import PRACTICE_START_S
 
 pytestmark = pytest.mark.timeout(1500)
 
@@ -37,7 +38,7 @@ def test_fire_kills_real_processes_and_spares_the_containers(project, browser): 
 
 def test_the_highest_load_does_not_fill_the_temporary_directory(project):
     address, _, token = project.dashboard_address().partition("/#token=")
-    path = call(address, "POST", "/practice", token=token, timeout_s=60).checked().json()["path"]
+    path = call(address, "POST", "/practice", token=token, timeout_s=PRACTICE_START_S).checked().json()["path"]
     used = "import shutil; usage = shutil.disk_usage('/tmp'); print(usage.used / usage.total)"
     with closing(Watching(int(address.rpartition(":")[2]), token, path=path)) as page:
         call(address, "PUT", f"{path}/load", {"writes_per_second": 1000}, token=token).checked()

@@ -238,7 +238,7 @@ class ControlledCluster(EmbeddedCluster):
             return reason
 
         if reason := poll(why_not_unless_failed, deadline):
-            raise self.failure(f"After {deadline.timeout_s:g} s: {reason}", names)
+            raise self.failure(f"After {deadline.allowed_s:g} s: {reason}", names)
 
     # --- requests ---
 

@@ -139,7 +139,9 @@ class Health:
 
         for name in names:
             if reason := poll(partial(why_not_unless_gone, name), deadline):
-                raise ClusterError(f"{name} is running but did not become healthy within {timeout_s:g} s: {reason}")
+                raise ClusterError(
+                    f"{name} is running but did not become healthy within {deadline.allowed_s:g} s: {reason}"
+                )
 
     def start_deadline(self, names: Sequence[str], timeout_s: float = START_TIMEOUT_S) -> StartDeadline:
         """A deadline that is renewed while one of these nodes is still starting."""
