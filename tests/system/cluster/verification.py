@@ -10,7 +10,7 @@ from retinue.errors import RetinueError
 from retinue.lab.histories.checks import AT_LEADER, FinalNode, check_final, check_history
 from retinue.lab.histories.history import Operation
 from retinue.node.storage.store import Store
-from tests.waiting import wait_until
+from tests.waiting import WAIT_TIMEOUT_S, wait_until
 
 POLL_S = 0.05
 """The pause between polls that ask every node for its status."""
@@ -18,7 +18,7 @@ POLL_S = 0.05
 
 def status(cluster: Cluster, name: str) -> dict[str, Any]:
     """`GET /status` of a node."""
-    return cluster.request(name, "GET", "/status").checked().json_object
+    return cluster.request(name, "GET", "/status", timeout_s=WAIT_TIMEOUT_S).checked().json_object
 
 
 def follower(cluster: Cluster, name: str, leader: str = "leader") -> dict[str, Any]:
@@ -121,7 +121,7 @@ def led(cluster: Cluster) -> str:
         # The followers name a dead leader until they notice, and a new one before it serves.
         if others or name not in cluster.names or not cluster.running(name):
             return False
-        return cluster.request(name, "GET", "/leader").status == 200
+        return cluster.request(name, "GET", "/leader", timeout_s=WAIT_TIMEOUT_S).status == 200
 
     wait_until(agreed, "all nodes follow one leader", 60, POLL_S)
     return str(leaders.pop())
