@@ -13,7 +13,7 @@ from retinue import LocalCluster, cli
 from retinue.cli.exporting import exported
 from retinue.client.records import RecordsClient, _lines
 from retinue.errors import Compacted, Unreachable
-from retinue.node.ttl import now_ms
+from retinue.plumbing.clock import wall_ms
 from retinue.server.http.record_format import ELEMENT_LIMIT
 from tests.paging import LOG_RETENTION, client_with, outlast_history
 from tests.waiting import wait_until
@@ -66,8 +66,8 @@ def test_later_pages_correct_the_earlier_ones(client, leader):
 def test_values_that_expire_together_leave_an_export_together(client, leader):
     leader.node.expiry.stop()
     client.batch(dict.fromkeys(KEYS, 1), ttl=0.3)
-    ends_ms = now_ms() + 300
-    assert export_with_pauses(client, lambda: wait_until(lambda: now_ms() > ends_ms))[0] == []
+    ends_ms = wall_ms() + 300
+    assert export_with_pauses(client, lambda: wait_until(lambda: wall_ms() > ends_ms))[0] == []
 
 
 def test_an_export_that_outlives_the_history_begins_again_or_fails(client):

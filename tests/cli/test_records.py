@@ -15,7 +15,7 @@ import redis
 
 from retinue import Client, cli
 from retinue.cli import loading
-from retinue.node.ttl import now_ms
+from retinue.plumbing.clock import wall_ms
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.processes import RETINUE
 from retinue.server.http.record_format import ELEMENT_LIMIT
@@ -314,12 +314,12 @@ def test_a_load_reads_every_form_of_text_that_a_restore_reads(start_leader, run,
 
 
 def test_the_node_starts_a_ttl_and_an_expired_record_leaves_no_key(start_leader, load):
-    served, before_ms = start_leader(), now_ms()
+    served, before_ms = start_leader(), wall_ms()
     served("PUT", "/kv/old", {"value": 1})
     content = f'{{"key":"new","value":1,"ttl":600}}\n{{"key":"old","value":2,"expires_ms":{before_ms}}}'
     assert json.loads(load(served, content, "--json")) == {"records": 2, "expired": 1}
     (item,) = served("GET", "/kv").json()["items"]
-    assert before_ms <= item["expires_ms"] - 600_000 <= now_ms()
+    assert before_ms <= item["expires_ms"] - 600_000 <= wall_ms()
 
 
 def test_a_repeated_request_takes_effect_once(start_leader):

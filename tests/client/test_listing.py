@@ -11,7 +11,7 @@ import pytest
 from retinue import AsyncClient, Client
 from retinue.errors import Compacted
 from retinue.node import listings
-from retinue.node.ttl import now_ms
+from retinue.plumbing.clock import wall_ms
 from tests.paging import LOG_RETENTION, client_with, outlast_history
 from tests.server.resp.serving import Raw
 from tests.serving import Cluster
@@ -104,7 +104,7 @@ def test_a_listing_equals_one_page_of_its_version(client, leader, seed, route):
 def test_values_that_expire_together_leave_a_listing_together(client, leader):
     leader.node.expiry.stop()
     expires_ms = client.batch(dict.fromkeys(KEYS, 1), ttl=0.3).expires_ms or client.get(KEYS[0]).expires_ms
-    assert values(scan_with_pauses(client, lambda: wait_until(lambda: now_ms() > expires_ms))) == []
+    assert values(scan_with_pauses(client, lambda: wait_until(lambda: wall_ms() > expires_ms))) == []
 
 
 def test_a_listing_that_outlives_the_history_begins_again(client):

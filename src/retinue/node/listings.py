@@ -25,7 +25,7 @@ from retinue.node.changes import StoredChanges
 from retinue.node.driver.driver import Driver
 from retinue.node.reads import MAX_SNAPSHOTS, ReadWaits
 from retinue.node.tasks import Pause, TaskQueue
-from retinue.node.ttl import alive, alive_now, expired_until_ms, now_ms
+from retinue.node.ttl import alive, alive_now, expired_until_ms
 from retinue.node.view import ClusterView
 
 PAGE_BYTES = 1 << 20
@@ -135,7 +135,8 @@ class Listings:
         await self._reads.wait_for_state(level)
         await self.sort_keys()
         written = set[str]() if since is None else await self._written(selection, since)
-        database, time_ms = self._names.databases[selection.db], expired_until_ms(self._replica)
+        database = self._names.databases[selection.db]
+        time_ms = expired_until_ms(self._replica, self._driver.earliest_ms())
         page = self.page_in(*self._names_of(selection), limit, reverse=selection.reverse)
         items = [(database.text_of(name) or name, row) for name, row in page.items]
         changed = dict(zip(written, self.rows_of(written, selection.db)[0], strict=True))
@@ -173,7 +174,7 @@ class Listings:
 
     def rows_of(self, keys: Iterable[str], db: int) -> tuple[list[Row | None], int]:
         """The rows of these keys in the trusted state, and the version of that state. Call `wait_for_state` first."""
-        replica, at_ms = self._replica, now_ms()
+        replica, at_ms = self._replica, self._driver.earliest_ms()
         names = map(self._names.databases[db].name_of_text, keys)
         return [alive(replica, name, replica.log.rows.find(name), at_ms) for name in names], replica.log.trusted
 
@@ -183,7 +184,7 @@ class Listings:
         """One page of the trusted names in ranges of a `Database` that follow `after`. Call `sort_keys` first."""
         items: list[tuple[str, Row]] = []
         size_bytes = expired = 0
-        replica, at_ms = self._replica, now_ms()
+        replica, at_ms = self._replica, self._driver.earliest_ms()
         rows, version = replica.log.rows, replica.log.trusted
         for name in rows.keys_in(ranges, after, reverse=reverse):
             row = rows.find(name)
@@ -280,4 +281,4 @@ class Listings:
         return self._live(snapshot.sorted_pages(), lambda name: None if name in hidden else key_of(name))
 
     def _live(self, pages: Pages, key_of: Callable[[str], str | None]) -> Pages:
-        return map(partial(_shown, key_of, alive_now(self._replica)), pages)
+        return map(partial(_shown, key_of, alive_now(self._replica, self._driver.earliest_ms())), pages)

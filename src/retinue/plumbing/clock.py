@@ -1,4 +1,4 @@
-"""The clocks of timeouts: `node_s` in a node or a proxy, and `now_s` in an application's process."""
+"""The clocks of a machine. Timeouts read `node_s` in a node or a proxy, and `now_s` in an application's process."""
 
 import time
 from collections.abc import Callable
@@ -23,3 +23,8 @@ cannot serve instead: under uvloop it counts whole milliseconds, and it stands s
 
 cpu_s: Callable[[], float] = time.thread_time
 """The clock of the CPU time that counts towards `step_limit_ms`. A test replaces it together with `node_s`."""
+
+
+def wall_ms() -> int:
+    """This machine's wall clock, in milliseconds since 1970. The TTLs of a node read its `ClusterTime` instead."""
+    return time.time_ns() // 1_000_000

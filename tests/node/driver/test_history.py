@@ -9,6 +9,7 @@ import pytest
 from retinue import Client, LocalCluster
 from retinue.errors import Compacted
 from retinue.node.driver.history import NOTES_PER_PERIOD, READ_BYTES
+from retinue.node.links.cluster_time import ClusterTime
 from tests.server.resp.serving import Raw, encoded
 from tests.serving import lone_leader
 from tests.waiting import wait_until
@@ -20,9 +21,10 @@ ALONE = {"followers": (), "write_quorum": 0}
 
 @pytest.fixture
 def pass_wall_time(monkeypatch):
-    """Moves the wall clock of the nodes in this process."""
+    """Moves the time of the nodes in this process."""
     offsets_s = []
-    monkeypatch.setattr("retinue.node.ttl.now_ms", lambda: int((time.time() + sum(offsets_s)) * 1000))
+    for name in "earliest_ms", "latest_ms":
+        monkeypatch.setattr(ClusterTime, name, lambda _: int((time.time() + sum(offsets_s)) * 1000))
     return offsets_s.append
 
 

@@ -10,7 +10,7 @@ from retinue.cli import main
 from retinue.client.blocking import call
 from retinue.cluster.home import addresses, founding, joining, process
 from retinue.errors import Unreachable
-from retinue.node.ttl import now_ms
+from retinue.plumbing.clock import wall_ms
 from retinue.plumbing.files import entries
 from retinue.plumbing.tls import secret_files
 from tests.waiting import wait_until
@@ -80,7 +80,7 @@ def test_a_join_is_finished_after_a_rotation_and_after_its_ticket_has_expired(ma
     killed_before_its_start(machines, "c", issued["ticket"])
     assert "b has joined: 2 nodes" in machines.create("b", "join", machines.invite("a"))
     machines.run("b", "promote")
-    wait_until(lambda: now_ms() > issued["expires_ms"])
+    wait_until(lambda: wall_ms() > issued["expires_ms"])
     assert "c has joined: 3 nodes" in machines.create("c", "join", issued["ticket"])
     assert_whole(machines, "b", "a", "b", "c")
 

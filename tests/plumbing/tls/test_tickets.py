@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from retinue.cluster.home import joining
-from retinue.node.ttl import now_ms
+from retinue.plumbing.clock import wall_ms
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.settings import peer_address
 from tests.plumbing.tls.encrypted import SECRET
@@ -80,7 +80,7 @@ def test_an_invalid_ticket_gets_no_secret_and_makes_the_leader_dial_nobody(nodes
     assert first.join(key) == first.join(key) == ""
     assert "used up" in second.join(key)
     key, expires_ms = invite(nodes, ttl_s=0.01)
-    wait_until(lambda: now_ms() > expires_ms)
+    wait_until(lambda: wall_ms() > expires_ms)
     assert "has expired" in second.join(key)
     assert second.calls == 0
 

@@ -8,7 +8,7 @@ from retinue import Client, cli
 from retinue.client.blocking import call
 from retinue.core.request_ids import MAX_LINE_OVERHEAD_BYTES
 from retinue.errors import RequestIdLimitReached, RequestIdReused
-from retinue.node import ttl
+from retinue.plumbing.clock import wall_ms
 from tests.serving import Cluster
 from tests.waiting import wait_until
 
@@ -89,8 +89,8 @@ def test_an_id_is_kept_for_a_day_and_then_dropped(start_leader, monkeypatch):
     with Client(leader.http.url) as client:
 
         def after_hours(hours):
-            for module in "retinue.node.memory.now_ms", "retinue.node.driver.driver.Driver.wall_ms":
-                monkeypatch.setattr(module, staticmethod(lambda: ttl.now_ms() + int(hours * 3_600_000)))
+            for name in "earliest_ms", "latest_ms":
+                monkeypatch.setattr(leader.node.cluster_time, name, lambda: wall_ms() + int(hours * 3_600_000))
 
         client.incr("early", request_id="early")
         after_hours(1)

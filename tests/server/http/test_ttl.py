@@ -6,7 +6,7 @@ import json
 import pytest
 import redis
 
-from retinue.node.ttl import now_ms
+from retinue.plumbing.clock import wall_ms
 from tests.serving import event_stream, wait_until
 
 pytestmark = pytest.mark.quick
@@ -34,11 +34,11 @@ def expiry_of(served, key):
 def test_a_ttl_is_kept_and_a_retry_does_not_restart_it(alone, request, method, path, body, headers):
     assert "expires_ms" not in alone("PUT", "/kv/ttl:kept", VALUE).json()
     assert expiry_of(alone, "ttl:kept") is None
-    headers, before_ms = headers | {"Idempotency-Key": str(hash(request.node.name))}, now_ms()
+    headers, before_ms = headers | {"Idempotency-Key": str(hash(request.node.name))}, wall_ms()
     first = alone(method, path, body, headers).json()
-    after_ms = now_ms()
+    after_ms = wall_ms()
     assert before_ms <= first["expires_ms"] - 60_500 <= after_ms
-    wait_until(lambda: now_ms() > after_ms)
+    wait_until(lambda: wall_ms() > after_ms)
     retry = alone(method, path, body, headers).json()
     assert (retry["replayed"], retry["version"]) == (True, first["version"])
     assert retry["expires_ms"] == first["expires_ms"] == expiry_of(alone, "ttl:kept")

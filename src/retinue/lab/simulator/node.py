@@ -514,9 +514,11 @@ class SimulatedHost:
         if request is not None and MetadataRequested not in map(type, node.inbox):
             node.deliver(request)
 
-    def wall_ms(self) -> int:
-        """The clock of TTLs."""
+    def earliest_ms(self) -> int:
+        """The clock of TTLs, which is exact in the simulator."""
         return int(self.now_ms)
+
+    latest_ms = earliest_ms
 
     def schedule(self) -> None:
         """Run the executor soon."""

@@ -318,7 +318,7 @@ class PipelineClient:
         operation = _Operation(self, (key,), {other: self._new_value()}, lambda _: True)
         operation.watched, operation.watched_at = WatchedKeys(), replica.log.last
         executor.watch(
-            operation.watched, key, alive(replica, key, replica.read_committed(key), executor.host.wall_ms())
+            operation.watched, key, alive(replica, key, replica.read_committed(key), executor.host.earliest_ms())
         )
 
         def execute(executor: Executor) -> None:
@@ -348,7 +348,7 @@ class PipelineClient:
         A leader that has been replaced may return stale values, so there the read is submitted as a write that changes
         nothing.
         """
-        replica, now_ms = executor.replica, executor.host.wall_ms()
+        replica, now_ms = executor.replica, executor.host.earliest_ms()
         if self.ledger.is_current(replica):
             self._note(
                 {key: alive(replica, key, replica.read_committed(key), now_ms) for key in KEYS}, self.time.now_ms
@@ -363,11 +363,11 @@ class PipelineClient:
 
     def _read_strongly(self, executor: Executor) -> None:
         replica, key, number, began_ms = executor.replica, self.random.choice(KEYS), self._round, self.time.now_ms
-        at_ms = read_time(replica, key, executor.host.wall_ms())
+        at_ms = read_time(replica, key, executor.host.earliest_ms())
 
         def on_response(response: CallResult) -> None:
             if number == self._round and isinstance(response, ReadResult) and response.reason is Reason.OK:
-                checked_ms = at_ms if self.checks_ttl_on_arrival else executor.host.wall_ms()
+                checked_ms = at_ms if self.checks_ttl_on_arrival else executor.host.earliest_ms()
                 self._note({key: alive(replica, key, response.row, checked_ms)}, began_ms)
             self._end(number)
 

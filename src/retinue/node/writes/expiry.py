@@ -79,7 +79,7 @@ class Expiry:
             return
         if self._in_flight and self._window < 2 * MIN_WINDOW:
             return  # With no entry in flight, the executor need not check each key for pending writes: half the cost.
-        now_ms = host.wall_ms()
+        now_ms = host.earliest_ms()
         self._has_backlog = True
         while self._has_backlog and self._in_flight < self._window:
             keys = index.take(now_ms, COMMAND_KEYS)
@@ -103,7 +103,7 @@ class Expiry:
         self._window = min(MIN_WINDOW + 2 * (index.added - command.added_before), MAX_WINDOW)
         if not is_committed:
             self._retry_ms = self._host.now_ms + RETRY_MS
-        # The table indexes a newer value by itself. But the same one is kept if the wall clock was set back.
+        # The table indexes a newer value by itself. But the same one is kept if the time has gone back.
         _add(table, index, command.unexpired if is_committed else command.keys, command.ran_ms if is_committed else 0)
         if self._has_backlog:
             self._delete_due()

@@ -22,7 +22,7 @@ from retinue.core.keyspace.stream_layout import (
     id_field,
     id_text,
 )
-from retinue.node.ttl import now_ms
+from retinue.plumbing.clock import wall_ms
 from retinue.server.backup.importing.connection import Connection
 from retinue.server.backup.importing.pages import PAGE_ELEMENTS, stream_id
 
@@ -66,7 +66,7 @@ def group_pages(connection: Connection, key: bytes, group: Info, last_id: bytes)
         )
         consumers[info[b"name"]] = Consumer(name, info[b"name"], *times)
     if released and not consumers:
-        consumers[RELEASED] = Consumer(name, RELEASED, now_ms(), UNKNOWN)
+        consumers[RELEASED] = Consumer(name, RELEASED, wall_ms(), UNKNOWN)
     yield from (consumer.fields() for consumer in consumers.values())
     owner = min(consumers, default=RELEASED)
     yield from (pending._replace(consumer=owner, delivered_ms=0).fields() for pending in released)
@@ -95,7 +95,7 @@ def _pending(connection: Connection, key: bytes, group: bytes, last_id: bytes) -
 
 def _time_ms(idle_ms: int) -> int:
     """Convert an idle time to a timestamp by this machine's clock, because the source's clock may differ."""
-    return UNKNOWN if idle_ms == UNKNOWN else max(now_ms() - idle_ms, 0)
+    return UNKNOWN if idle_ms == UNKNOWN else max(wall_ms() - idle_ms, 0)
 
 
 def _id(text: bytes) -> bytes:

@@ -5,7 +5,6 @@ size of a string is read first. That of a collection is estimated from the previ
 because `SCAN` returns the keys in the order of their hashes.
 """
 
-import time
 from collections.abc import Iterable, Iterator
 
 import msgspec
@@ -15,6 +14,7 @@ from retinue.core.entries import Encoding
 from retinue.core.keyspace.collection import COLLECTION_NAMES, HASH, STREAM, Changes
 from retinue.core.keyspace.names import DATABASES, KEY_BYTES
 from retinue.core.keyspace.stream_layout import LAST_ID
+from retinue.plumbing.clock import wall_ms
 from retinue.server.backup.importing import groups, obstacles
 from retinue.server.backup.importing.connection import Command, Connection
 from retinue.server.backup.importing.pages import PAGE_BYTES, PIPELINE_BYTES, ElementPage, all_pages, first_pages
@@ -44,11 +44,6 @@ Content = bytes | Iterable[Changes]
 """A string, or the pages of a collection."""
 
 
-def now_ms() -> int:
-    """The wall-clock time, in milliseconds since 1970."""
-    return time.time_ns() // 1_000_000
-
-
 class KeyReader:
     """Reads the source's keys, and adds to `found` those that the cluster cannot take. Raises `BackupError`."""
 
@@ -75,9 +70,9 @@ class KeyReader:
 
     def _look_up(self, database: int, raws: list[bytes]) -> list[Key]:
         """Look up the type and the TTL of each key. Keys that have vanished or cannot be imported are left out."""
-        connection, keys, sent_ms = self._connection, [], now_ms()
+        connection, keys, sent_ms = self._connection, [], wall_ms()
         replies = connection.exchange([(word, raw) for raw in raws for word in (b"TYPE", b"PTTL")])
-        received_ms, checked = now_ms(), map(connection.checked, replies)
+        received_ms, checked = wall_ms(), map(connection.checked, replies)
         for raw, type_name, ttl_ms in zip(raws, checked, checked, strict=True):
             if type_name == b"none" or ttl_ms < -1 or (database, raw) in self.obstacles.left_out:
                 continue

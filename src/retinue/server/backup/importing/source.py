@@ -28,11 +28,12 @@ from retinue.core.keyspace.stream_layout import is_group_field
 from retinue.core.keyspace.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.node.limits import StepLimits
 from retinue.node.memory import default_max_data_bytes, usable_bytes
+from retinue.plumbing.clock import wall_ms
 from retinue.plumbing.settings import Settings
 from retinue.server.backup.format import FORMAT, NEWEST_VERSION, BackupError, Header
 from retinue.server.backup.importing.connection import Connection
 from retinue.server.backup.importing.groups import without_times
-from retinue.server.backup.importing.keys import CLOCK_SKEW_MS, Content, Key, KeyReader, now_ms
+from retinue.server.backup.importing.keys import CLOCK_SKEW_MS, Content, Key, KeyReader
 from retinue.server.backup.importing.missing import HYPERLOGLOG_HEADERS
 from retinue.server.backup.importing.obstacles import Obstacles, describe, listing
 from retinue.server.backup.importing.server import Server
@@ -69,7 +70,7 @@ class RedisSource:
         ignores_changes: bool,
         skips_unsupported: bool = False,
     ) -> None:
-        self.header = Header(FORMAT, NEWEST_VERSION, "", 0, now_ms(), str(connection.url))
+        self.header = Header(FORMAT, NEWEST_VERSION, "", 0, wall_ms(), str(connection.url))
         self.names = Names(new_mark(os.urandom))
         self.keys = self.elements = 0
         self.changed: list[str] = []
@@ -97,7 +98,7 @@ class RedisSource:
         """Survey the source, then read it again and yield each key's name with its rows. Raises `BackupError`."""
         for name, row in self._read(version, self._stage("checking")):
             self._digests.setdefault(name, _Digest(row.expires_ms)).rest += _hash(row)
-        self.header = msgspec.structs.replace(self.header, taken_ms=now_ms())
+        self.header = msgspec.structs.replace(self.header, taken_ms=wall_ms())
         before = Server(self._connection)
         yield from self._read(version, progress)
         after = Server(self._connection)
@@ -181,7 +182,7 @@ class RedisSource:
                     different.add(name)
             if progress is not None and (rows := min(rows + len(part.rows), self.keys)):
                 progress(rows, rows / self.keys)
-        expired_ms = now_ms() + CLOCK_SKEW_MS
+        expired_ms = wall_ms() + CLOCK_SKEW_MS
         different.update(name for name, each in digests.items() if each.rest and not 0 < each.expires_ms <= expired_ms)
         self.changed = [describe(self.names.number_of(name), self.names.key_of(name)) for name in sorted(different)]
         url = self._connection.url
