@@ -22,7 +22,8 @@ type Bounds = tuple[int, int]
 class Reading(msgspec.Struct, frozen=True, array_like=True):
     """The clocks of a node when it responded to a ping."""
 
-    monotonic_ns: int
+    at_ns: int
+    """The time on its monotonic clock."""
     wall: Bounds
     bounds: Bounds | None
 
@@ -88,7 +89,7 @@ class ClusterTime:
         `lead` is the result for the previous pong of the same link.
         """
         now_ns, own = monotonic_ns(), _own_wall()
-        lead = _narrowed(lead, (reading.monotonic_ns - now_ns, reading.monotonic_ns - sent_ns))
+        lead = _narrowed(lead, (reading.at_ns - now_ns, reading.at_ns - sent_ns))
         if _overlap(own, reading.wall) and _overlap(lead, (0, 0)):  # The two nodes share the clocks of one machine.
             lead = (0, 0)
         if reading.bounds is not None:
