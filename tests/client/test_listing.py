@@ -154,6 +154,19 @@ def test_a_listing_continues_on_the_next_leader(host, monkeypatch, read, reverse
     assert found in ([1, 0, 0, 0, -1], *([[0] * 5] if read != "committed" else []))
 
 
+def test_a_node_that_lags_behind_the_previous_page_serves_no_older_one(fast_forward):
+    cluster = Cluster(fast_forward, failover_ms=0, write_quorum=1)
+    with Client(cluster.url(0)) as writer:
+        writer.batch(dict.fromkeys(KEYS, 0))
+        cluster.wait_until_trusted()
+        with cluster.holding_back(lagging := cluster.followers[0]):
+            next_page = f"/kv?read=local&after=a/b&since={writer.batch(dict.fromkeys(KEYS, 1)).version}"
+            fast_forward.speed_up(10)
+            status = lagging("GET", next_page).status
+    cluster.stop()
+    assert status == 503
+
+
 def test_both_clients_find_the_right_total_during_transfers(nodes):
     """The follower's log is on a disk, which it writes after it has applied an entry."""
     nodes.start(1, 2, 0)

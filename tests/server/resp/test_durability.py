@@ -16,6 +16,7 @@ from prometheus_client import CollectorRegistry
 from retinue.core.events import Save, SaveEntries
 from retinue.core.standing import Standing
 from retinue.node.links.inquiry import Inquiries
+from retinue.node.listings import COUNTED_KEYS, Selection
 from retinue.node.node import Node
 from retinue.node.storage.store import Store
 from retinue.plumbing.ports import free_ports
@@ -254,5 +255,31 @@ def test_a_long_read_sleeps_until_its_snapshot_is_durable(tmp_path: Path) -> Non
         assert (seen, len(pauses)) == ([(b"new", b"new")], 2)
         await reader.readline()
         writer.close()
+
+    on_slow_disk(tmp_path, work)
+
+
+@pytest.mark.parametrize("kind", ["stream", "count"])
+def test_a_listing_from_a_snapshot_waits_until_its_version_is_on_the_disk(tmp_path: Path, kind: str) -> None:
+    """A write may commit between the check of the read level and the snapshot."""
+
+    async def work(store: SlowStore, port: int) -> None:
+        listings, log = store.node.listings, store.node.replica.log
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(encoded("MSET", *range(2 * COUNTED_KEYS + 2)))
+        await reader.readline()
+        await listings.sort_keys()
+        store.gate, durable = threading.Event(), log.trusted
+        writer.write(encoded("SET", "k", "v"))
+        await until(lambda: log.trusted > durable)
+        listing = asyncio.create_task(
+            listings.stream(Selection("", "", 0)) if kind == "stream" else listings.count("", 0)
+        )
+        early, _ = await asyncio.wait([listing], timeout=0.2)
+        store.gate.set()
+        assert (await listing)[1] > durable
+        await reader.readline()
+        writer.close()
+        assert not early
 
     on_slow_disk(tmp_path, work)

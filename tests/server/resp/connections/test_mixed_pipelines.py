@@ -9,6 +9,7 @@ from contextlib import suppress
 import pytest
 import redis
 
+from retinue.core.events import Tick
 from retinue.server.resp.commands.table import COMMANDS, SUBCOMMANDS, WRITE, subcommand_of
 from tests.server.resp.counting import counting_calls
 from tests.server.resp.serving import encoded
@@ -186,6 +187,31 @@ def test_a_read_does_not_fail_with_its_entry_and_shows_none_of_it(fast_forward, 
             for code in (b"-UNKNOWN", b"-"):  # The second pipeline waits behind the first, and gets no version.
                 before, read, after = replies(conn, ["HSET h f before", "HGET h f", "HSET h f after"])
                 assert (before[: len(code)], read, after[: len(code)]) == (code, b"$3\r\nold", code)
+    finally:
+        cluster.stop()
+
+
+def test_a_read_shows_no_later_write_if_its_entry_commits_right_after_its_timeout(fast_forward, connect):
+    cluster = Cluster(fast_forward, failover_ms=0, write_timeout_ms=30_000)
+    driver = cluster.leader.node.driver
+
+    async def stop_ticking():
+        driver.ticker.stop()
+
+    async def queue_a_tick():
+        """A busy leader handles the tick that ends the wait, and the acknowledgements behind it, in one cycle."""
+        driver._inbox.append(Tick())
+
+    try:
+        conn = connect(cluster.leader)
+        assert conn("SET", "k", "old") == b"+OK"
+        with cluster.holding_back(cluster.leader):
+            conn.send(encoded("APPEND", "k", 1) + encoded("GET", "k") + encoded("APPEND", "k", 2))
+            wait_until(lambda: all(b"old12" in each("GET", "/kv/k?read=local").body for each in cluster.followers))
+            fast_forward.run(stop_ticking())
+            fast_forward.pass_time(31)
+            fast_forward.run(queue_a_tick())
+        assert [conn.reply().split()[at] for at in (0, 1, 0)] == [b"-UNKNOWN", b"old", b"-UNKNOWN"]
     finally:
         cluster.stop()
 
