@@ -43,7 +43,10 @@ if TYPE_CHECKING:
     from retinue.server.backup.restoring import Restored, Source
 
 START_KEYS_PER_S = 5000
-"""The start timeout of a restored cluster grows by one second for every this many keys or elements."""
+"""The start timeout of a restored cluster grows by one second for every this many keys or elements.
+
+Its followers already listen while they receive the data, so they do not renew a `StartDeadline`.
+"""
 _DATA_LIMITS = ("max_data_bytes", "value_limit_bytes")
 """The settings that decide which data fits into a restored cluster.
 
@@ -176,7 +179,7 @@ def _restore(parsed: argparse.Namespace) -> int:
         )
     document = _announce(parsed, restored, document)
     timeout_s = START_TIMEOUT_S + (restored.keys + restored.elements) / START_KEYS_PER_S
-    with spinner(f"starting {len(cluster.names)} nodes"), waiting_for("every node to have the data"):
+    with spinner(f"starting {len(cluster.names)} nodes"):
         started = _start(cluster, restored.version, timeout_s)
     return local.show_started(parsed, cluster, started, document)
 

@@ -14,10 +14,10 @@ from retinue.client.blocking import Client
 from retinue.cluster.home import process
 from retinue.cluster.home.files import Home
 from retinue.errors import Conflict, NoLeader, NotFound, NotLeader, QuorumTimeout, RetinueError, Unreachable
+from retinue.plumbing.starting import REMINDER_S
 
 REQUEST_TIMEOUT_S = 30.0
 SILENCE_S = 3.0
-REMINDER_S = 15.0
 
 BLOCKED_S = 30.0
 """How long a new node may wait for its admission."""

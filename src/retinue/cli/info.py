@@ -64,6 +64,10 @@ network ends with a `stop`. To change a setting, give another value, such as `--
 its default again, as in `retinue restart --unset token_file`. A start whose nodes exit leaves the earlier settings in
 place.
 
+A start waits for as long as a node, the dashboard or the proxy uses CPU time and does not listen yet. Every 15 s, it
+says on standard error what it waits for. It fails after 30 s without such progress, or 20 s for the dashboard and the
+proxy. `retinue start` then leaves the nodes running, and goes on waiting if you repeat it.
+
 The settings are in `cluster.json`. Without them, a store that has a generated `peer-secret` starts only once
 you give `require_token`, `token_file` or `tls` again, or turn one of them off.
 

@@ -42,7 +42,6 @@ def test_a_start_waits_beyond_its_timeout_for_a_busy_node(machines, monkeypatch,
     (tmp_path / "sitecustomize.py").write_text("import time\nwhile time.process_time() < 3: pass")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.setattr(process, "START_TIMEOUT_S", 2)
-    monkeypatch.setattr(process, "_BUSY_SHARE", 0.01)  # Other tests share the cores.
     machines.run("a", "restart")
 
 

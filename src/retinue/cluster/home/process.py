@@ -2,7 +2,6 @@
 
 import os
 import shlex
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -19,10 +18,10 @@ from retinue.errors import ClusterError, DataDirError, SettingsError, Unreachabl
 from retinue.plumbing import processes
 from retinue.plumbing.parsing import join_address
 from retinue.plumbing.polling import Polls
+from retinue.plumbing.starting import Deadline, StartDeadline
 
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
-_BUSY_SHARE = 0.2  # A node that uses this share of a core is loading. Responding to probes takes less.
 _POLL_S = 0.03
 _HEALING_POLL_S = 0.2
 _PROBE_TIMEOUT_S = 2.0
@@ -125,27 +124,25 @@ def start(home: Home, *, background: bool = False, as_unit: bool = False) -> str
     """Start the node unless it runs, and wait until it listens. Returns a sentence on how it runs.
 
     It keeps its supervisor, unless `background` or `as_unit` chooses one. A new node gets a unit if that is possible.
-    Raises `ClusterError` if the node exits, or neither listens nor loads for `START_TIMEOUT_S`; it keeps running.
+    Raises `ClusterError` if the node exits, or misses its `StartDeadline`; then it keeps running.
     """
     url = own_url(home)  # An invalid setting is reported here, not in a log.
-    deadline = _StartDeadline(running(home))
+    deadline = StartDeadline(START_TIMEOUT_S)
     if (process := running(home)) is not None:
         how = f"It was already running (pid {process.pid})."
     else:
         check_startable(home, background=background, as_unit=as_unit)
         if as_unit or (not background and supervisor(home) != "background" and systemd.is_available()):
+            time_for_systemd = Deadline(START_TIMEOUT_S)
             how = systemd.start(home, START_TIMEOUT_S)
-            is_late = time.monotonic() >= deadline.at_s
-            for _ in Polls(_POLL_S):
-                if not is_late or _listens(home, url):
-                    break
-                if deadline.has_passed(running(home)):
-                    raise _not_listening(home)
+            if time_for_systemd.has_passed():
+                _wait_for_unit(home, url, deadline)
             return how
         systemd.uninstall(home)
         command = [*processes.RETINUE, "serve", "--home", str(home.path)]
         process = processes.spawn(command, os.environ, home.log_file)
         how = f"It runs in the background (pid {process.pid}); after a reboot, run `{command_for(home, 'start')}`."
+    deadline.add(process)
     for _ in Polls(_POLL_S):
         if _listens(home, url) and running(home) in (None, process):
             break
@@ -156,9 +153,20 @@ def start(home: Home, *, background: bool = False, as_unit: bool = False) -> str
                     f"The node did not start; see {home.log_file}. {last.removeprefix('retinue: ')}".rstrip()
                 )
             how = f"Another command has started it (pid {process.pid})."
-        elif deadline.has_passed(process):
-            raise _not_listening(home)
+            deadline.add(process)
+        elif deadline.has_passed():
+            raise _not_listening(home, deadline)
     return how
+
+
+def _wait_for_unit(home: Home, url: str, deadline: StartDeadline) -> None:
+    """Go on waiting for a node that systemd is still starting."""
+    deadline.add(running(home))
+    for _ in Polls(_POLL_S):
+        if _listens(home, url):
+            return
+        if deadline.has_passed():
+            raise _not_listening(home, deadline)
 
 
 def own_status(home: Home) -> dict[str, Any]:
@@ -171,9 +179,9 @@ def await_healing(home: Home) -> None:
 
     At the end of the healing, the node's ports close for a moment.
     """
-    deadline, healing = _StartDeadline(running(home)), HealingDeadline()
+    deadline, healing = StartDeadline(START_TIMEOUT_S, [running(home)], heals=True), HealingDeadline()
     for _ in Polls(_HEALING_POLL_S):
-        if (process := running(home)) is None or deadline.has_passed(process):
+        if running(home) is None or deadline.has_passed():
             return
         with suppress(Unreachable):
             damage = blocking_damage(own_status(home))
@@ -181,33 +189,13 @@ def await_healing(home: Home) -> None:
                 return
 
 
-class _StartDeadline:
-    """The deadline for a node to start. It is renewed while the node uses CPU, because much data takes long to load."""
-
-    def __init__(self, process: psutil.Process | None) -> None:
-        self.at_s, self._cpu_s = time.monotonic() + START_TIMEOUT_S, _cpu_s(process)
-
-    def has_passed(self, process: psutil.Process | None) -> bool:
-        if time.monotonic() >= self.at_s and (cpu_s := _cpu_s(process)) > self._cpu_s + _BUSY_SHARE * START_TIMEOUT_S:
-            self.at_s, self._cpu_s = time.monotonic() + START_TIMEOUT_S, cpu_s
-        return time.monotonic() >= self.at_s
-
-
-def _cpu_s(process: psutil.Process | None) -> float:
-    with suppress(psutil.Error):
-        if process is not None:
-            times = process.cpu_times()
-            return times.user + times.system
-    return 0.0
-
-
-def _not_listening(home: Home) -> ClusterError:
-    late = f"{home.identity().name} did not respond within {START_TIMEOUT_S:g} s, and is left running."
+def _not_listening(home: Home, deadline: Deadline) -> ClusterError:
+    late = f"{home.identity().name} did not respond within {deadline.allowed_s:g} s, and is left running."
     with suppress(psutil.Error):
         if (process := running(home)) is not None and process.status() == psutil.STATUS_STOPPED:
             return ClusterError(f"{late} It is paused: run `kill -CONT {process.pid}`, then this command again.")
     return ClusterError(
-        f"{late} It may still be loading its data: `{command_for(home, 'logs')}` shows how far it is, and "
+        f"{late} It makes no progress: `{command_for(home, 'logs')}` shows how far it is, and "
         f"`{command_for(home, 'start')}` goes on waiting."
     )
 

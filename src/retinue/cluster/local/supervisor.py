@@ -255,7 +255,7 @@ class Supervisor:
             lines, _ = read_end(self.log_file(name), 1)
         except OSError:
             lines = []
-        return lines[-1].strip() if lines else f"it logged nothing; see {self.log_file(name)}."
+        return lines[-1].strip() if lines else "it logged nothing."
 
     def find_process(self, name: str) -> psutil.Process | None:
         """The process of a node; `None` if it is not running."""
