@@ -11,6 +11,7 @@ from retinue.cli import main
 from retinue.cluster.home import process
 from retinue.plumbing.processes import RETINUE
 from tests.cluster.embedded.programs import processes_of
+from tests.cluster.test_slow_start import DELAY, TIMEOUT_S
 from tests.waiting import wait_until
 
 
@@ -39,9 +40,9 @@ def test_a_start_ends_with_advice_if_the_node_is_locked_out_or_slow(machines, mo
 @pytest.mark.slow
 def test_a_start_waits_beyond_its_timeout_for_a_busy_node(machines, monkeypatch, tmp_path) -> None:
     machines.create("a", "init")
-    (tmp_path / "sitecustomize.py").write_text("import time\nwhile time.process_time() < 3: pass")
+    (tmp_path / "sitecustomize.py").write_text(DELAY)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    monkeypatch.setattr(process, "START_TIMEOUT_S", 2)
+    monkeypatch.setattr(process, "START_TIMEOUT_S", TIMEOUT_S)
     machines.run("a", "restart")
 
 
