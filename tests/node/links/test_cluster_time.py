@@ -22,7 +22,7 @@ class Machine:
         self.restart()
 
     def restart(self):
-        self.time, self.leads = ClusterTime(), {}
+        self.time, self.offsets = ClusterTime(), {}
         self.time.set_members(self.members)
 
 
@@ -44,15 +44,15 @@ class Machines:
         for _ in range(2):
             self.now_s += 0.1
             sender, sent_ns = self.on(dialer), monotonic_ns()
-            pings = {each: sender.bounds_for(dialer.leads[each]) for each in others if each in dialer.leads}
+            pings = {each: sender.bounds_for(dialer.offsets[each]) for each in others if each in dialer.offsets}
             self.now_s += self.round_trip_s * 0.8
             for each, bounds in pings.items():
                 if bounds is not None:
-                    each.time.adopt(bounds)
+                    self.on(each).adopt(bounds)
             pongs = {each: self.on(each).reading() for each in others}
             self.now_s += self.round_trip_s * 0.2
             for each, reading in pongs.items():
-                dialer.leads[each] = self.on(dialer).hear(each.name, reading, sent_ns, dialer.leads.get(each))
+                dialer.offsets[each] = self.on(dialer).hear(each.name, reading, sent_ns, dialer.offsets.get(each))
 
     def errors_ms(self, machine):
         """By how much the earliest and the latest time of a machine are ahead of the true time."""
@@ -138,6 +138,19 @@ def test_a_paused_machine_whose_clocks_stood_still_does_not_hold_the_time_back(m
     world.all[paused].error_s = 0
     world.ping(leader, second)
     assert world.errors_s(leader) == world.errors_s(second) == (0, 0)
+
+
+@pytest.mark.parametrize("rate", [-5e-5, 5e-5])
+def test_a_leader_whose_clocks_drift_does_not_take_both_bounds_along(machines, rate):
+    world = machines(3)
+    leader, second, third = world.all
+    world.ping(leader, second, third)
+    for _ in range(1000):
+        world.now_s += 2
+        leader.booted_s -= 2 * rate
+        leader.error_s += 2 * rate
+        world.ping(leader, second)
+    assert world.errors_ms(leader) == pytest.approx(sorted((0, leader.error_s * 1000)), abs=2)
 
 
 def test_the_only_member_follows_its_own_clock_and_keeps_that_time_when_others_join(machines):

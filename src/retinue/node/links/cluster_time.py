@@ -18,6 +18,9 @@ from retinue.plumbing import clock
 type Bounds = tuple[int, int]
 """The least and the greatest number of nanoseconds by which some clock is ahead of a node's monotonic clock."""
 
+DRIFT = 1e-4
+"""The rate at which the bounds widen unless evidence narrows them, because a monotonic clock is not exact either."""
+
 
 class Reading(msgspec.Struct, frozen=True, array_like=True):
     """The clocks of a node when it responded to a ping."""
@@ -39,6 +42,7 @@ class ClusterTime:
         """Whether this node has heard one of a release whose pings and pongs carry no time."""
         self._members = 1
         self._bounds: Bounds | None = None
+        self._updated_ns = 0
         self._round: dict[str, tuple[int, Bounds]] = {}
         """The wall clocks of the other nodes in this round of pings, each with the arrival of its pong."""
 
@@ -71,7 +75,7 @@ class ClusterTime:
 
     def adopt(self, bounds: Bounds) -> None:
         """Take over the bounds that a ping has carried."""
-        self._bounds = bounds
+        self._bounds, self._updated_ns = bounds, monotonic_ns()
 
     def reading(self) -> Reading:
         """This node's clocks, for a pong."""
@@ -79,27 +83,33 @@ class ClusterTime:
 
     # --- the node that dials ---
 
-    def bounds_for(self, lead: Bounds) -> Bounds | None:
-        """This node's bounds, for a node whose monotonic clock is ahead by `lead`. No delay falsifies them."""
-        return None if self._bounds is None else _sum(self._bounds, (-lead[1], -lead[0]))
+    def bounds_for(self, offset: Bounds) -> Bounds | None:
+        """This node's bounds, for a node whose monotonic clock is ahead by `offset`. No delay falsifies them."""
+        return None if self._bounds is None else _sum(self._bounds, (-offset[1], -offset[0]))
 
-    def hear(self, name: str, reading: Reading, sent_ns: int, lead: Bounds | None) -> Bounds:
+    def hear(self, name: str, reading: Reading, sent_ns: int, offset: Bounds | None) -> Bounds:
         """Learn from the pong to a ping of `sent_ns`. Returns by how much that node's monotonic clock is ahead.
 
-        `lead` is the result for the previous pong of the same link.
+        `offset` is the result for the previous pong of the same link.
         """
         now_ns, own = monotonic_ns(), _own_wall()
-        lead = _narrowed(lead, (reading.at_ns - now_ns, reading.at_ns - sent_ns))
-        if _overlap(own, reading.wall) and _overlap(lead, (0, 0)):  # The two nodes share the clocks of one machine.
-            lead = (0, 0)
+        offset = _narrowed(offset, (reading.at_ns - now_ns, reading.at_ns - sent_ns))
+        if _overlap(own, reading.wall) and _overlap(offset, (0, 0)):  # The two nodes share the clocks of one machine.
+            offset = (0, 0)
+        self._widen(now_ns)
         if reading.bounds is not None:
-            self._hear_bounds(_sum(reading.bounds, lead))
+            self._hear_bounds(_sum(reading.bounds, offset))
         elif self._bounds is None and self._trusts_own_clock():  # The present keys have their TTLs by this clock.
             self._bounds = own
         self._round = {other: heard for other, heard in self._round.items() if heard[0] >= sent_ns}
-        self._round[name] = now_ns, _sum(reading.wall, lead)
+        self._round[name] = now_ns, _sum(reading.wall, offset)
         self._hear_walls([own, *(wall for _, wall in self._round.values())])
-        return lead
+        return offset
+
+    def _widen(self, now_ns: int) -> None:
+        drift_ns, self._updated_ns = int((now_ns - self._updated_ns) * DRIFT), now_ns
+        if self._bounds is not None:
+            self._bounds = _sum(self._bounds, (-drift_ns, drift_ns))
 
     def _hear_bounds(self, other: Bounds) -> None:
         if self._bounds is None:

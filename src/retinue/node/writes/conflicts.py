@@ -48,7 +48,12 @@ class KeyConflicts:
             is_owned = self.owners.get(key, batch) is not batch
             if is_owned and (reads or (batch.clients and batch is not self._queue.open)):
                 return True
-            if reads and log.above and key not in batch.contents and self.is_changing(key, state.now_ms, leadership):
+            if (
+                reads
+                and log.above
+                and key not in batch.contents
+                and self.is_changing(key, state.earliest_ms, leadership)
+            ):
                 return True
         return False
 

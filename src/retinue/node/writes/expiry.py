@@ -145,7 +145,7 @@ class _DeleteExpired:
         self._on_result = on_result
 
     def run(self, state: State) -> Writes:
-        now_ms = self.ran_ms = state.now_ms
+        now_ms = self.ran_ms = state.earliest_ms
         deletes: list[tuple[str, None]] = []
         self.unexpired = []
         for key in self.keys:
