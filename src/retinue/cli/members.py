@@ -9,10 +9,13 @@ from retinue.cli import destination, output
 from retinue.cli.changes import REQUEST_TIMEOUT_S, ask_leader, await_change, waiting_for
 from retinue.cli.destination import ChosenCluster
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option, given_quorum
+from retinue.client.blocking import Client
 from retinue.client.exchange import query_of, quoted
+from retinue.client.retries import DEFAULT_TIMEOUT_S, other_cluster_at
 from retinue.cluster.local.cluster import Cluster
 from retinue.cluster.local.lookup import running_cluster
-from retinue.errors import Conflict, NotFound, SettingsError
+from retinue.cluster.local.statuses import read_statuses
+from retinue.errors import ClusterError, Conflict, NotFound, SettingsError
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
@@ -111,11 +114,21 @@ def remove_member(parsed: argparse.Namespace, to: ChosenCluster | None = None) -
         except Conflict as refused:
             if not refused.fields.get("leads"):
                 raise
-            leader = refused.fields["leads"]
-    with to.client([str(leader)]) as client:
+            leader = str(refused.fields["leads"])
+        cluster_id = client.request("GET", "/status")["cluster_id"]
+    with _client_of_member(to, leader, cluster_id) as client:
         successor = _promote_another(to, client.request("GET", "/status"))
     with to.client([successor]) as client:
         return ask_leader(client, "DELETE", path, if_gone=removed)
+
+
+def _client_of_member(to: ChosenCluster, url: str, cluster_id: str) -> Client:
+    """A client of the address that a member advertises. Raises `ClusterError` if that leads to another cluster."""
+    for token in dict.fromkeys(("", to.token)):  # A cluster that needs no token shows its id before it sees ours.
+        status = read_statuses([url], DEFAULT_TIMEOUT_S, token=token, ca=to.ca).get(url, {})
+        if status.get("cluster_id", cluster_id) != cluster_id:
+            raise ClusterError(other_cluster_at(url))
+    return to.client([url])
 
 
 def _promote_another(to: ChosenCluster, status: Mapping[str, Any]) -> str:
@@ -127,7 +140,7 @@ def _promote_another(to: ChosenCluster, status: Mapping[str, Any]) -> str:
         raise Conflict(f"{leader} leads, and no follower can take over: start or add one first.")
     chosen = min(able, key=lambda each: each["lag_versions"])
     output.note(f"{leader} leads: promoting {called[chosen['name']]} first.")
-    with to.client([chosen["url"]]) as client, waiting_for("the take-over"):
+    with _client_of_member(to, chosen["url"], status["cluster_id"]) as client, waiting_for("the take-over"):
         client.request("POST", "/promote", {}, timeout_s=REQUEST_TIMEOUT_S)
     return str(chosen["url"])
 

@@ -231,7 +231,8 @@ def test_another_cluster_at_the_leaders_address_gets_no_write():
     host = Host()
     other = lone_leader(host)
     with follower_of_a_leader_at(other.http.port, host) as (follower, _):
-        assert outcome(follower("PUT", "/kv/k", b"v")) == (409, "not_written")
+        assert outcome(refused := follower("PUT", "/kv/k", b"v")) == (503, "not_written")
+        assert "to another cluster" in refused.json()["detail"]
         assert other("GET", "/kv/k").status == 404
 
 

@@ -3,7 +3,7 @@
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future, wait
 from functools import partial
 from pathlib import Path
@@ -107,7 +107,7 @@ def survey_cluster(urls: Sequence[str], token: str, ca: Ca = None, own_url: str 
     results = _ask(dict.fromkeys((parse_address(url).url for url in urls), token), ca)
     given = set(results)
     for _ in range(MAX_ROUNDS):
-        survey = _arrange(results)
+        survey = _arrange(results, given)
         unasked = {each.url for each in survey.members if each.name not in survey.nodes} - results.keys()
         if survey.reference is None or not unasked:
             break
@@ -115,19 +115,19 @@ def survey_cluster(urls: Sequence[str], token: str, ca: Ca = None, own_url: str 
         is_verified = survey.reference.url.startswith("https://")
         tokens = {url: token if is_verified and url.startswith("https://") else "" for url in sorted(unasked)}
         results |= _ask(tokens, ca, listed=True, withheld=bool(token))
-    survey = _arrange(results)
+    survey = _arrange(results, given)
     relevant = given | {member.url for member in survey.members}
     others, own = {url: each for url, each in survey.others.items() if url in relevant}, results.get(own_url)
     return msgspec.structs.replace(survey, others=others, own=own if isinstance(own, NodeReport) else None)
 
 
-def _arrange(results: Mapping[str, NodeReport | Failure]) -> Survey:
+def _arrange(results: Mapping[str, NodeReport | Failure], given: Collection[str]) -> Survey:
     """Build a survey from the results by URL.
 
     A damaged node's list of members is used only if no intact member responds.
     """
     damaged = {url: each for url, each in results.items() if isinstance(each, NodeReport) and each.is_waiting}
-    survey = _arrange_intact({url: each for url, each in results.items() if url not in damaged})
+    survey = _arrange_intact({url: each for url, each in results.items() if url not in damaged}, given)
     if damaged and not survey.nodes:
         best = max(damaged.values(), key=lambda each: len(each.status.members))
         members = best.status.members if len(best.status.members) > 1 else survey.members
@@ -147,10 +147,11 @@ def _member_at(members: Sequence[MemberStatus], url: str | None) -> str | None:
     return next((each.name for each in members if each.url == url), None)
 
 
-def _arrange_intact(results: Mapping[str, NodeReport | Failure]) -> Survey:
+def _arrange_intact(results: Mapping[str, NodeReport | Failure], given: Collection[str]) -> Survey:
     """Build a survey from the results of undamaged nodes, by matching the members of their cluster with the reports.
 
-    That cluster is the one to which most nodes belong, or the one that has superseded it by `retinue recover`.
+    That cluster is the one to which most nodes belong, or the one that has superseded it by `retinue recover`. It must
+    have a node at a `given` address, because behind a tunnel the members' addresses may lead to another cluster.
     """
     reports = [each for each in results.values() if isinstance(each, NodeReport)]
     if not reports:
@@ -158,7 +159,9 @@ def _arrange_intact(results: Mapping[str, NodeReport | Failure]) -> Survey:
     serving = [each for each in reports if each.status.cluster_id and not each.status.is_shut_out]
     clusters = Counter(each.status.cluster_id for each in serving or reports if each.status.cluster_id)
     current = [old for old in clusters if not any(supersedes(new, old) for new in clusters)]
-    cluster_id = max(current, key=clusters.__getitem__, default="")
+    meant = {each.status.cluster_id for each in reports if each.url in given}
+    related = [new for new in current if any(new == old or supersedes(new, old) for old in meant)]
+    cluster_id = max(related or current, key=clusters.__getitem__, default="")
     ours = sorted((each for each in reports if each.status.cluster_id == cluster_id), key=_knowledge, reverse=True)
     members = ours[0].status.members or [MemberStatus(ours[0].status.node, ours[0].url)]
     if not cluster_id and len(members) == 1:  # A node without data knows neither the members nor its own name.

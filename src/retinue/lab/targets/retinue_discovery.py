@@ -116,6 +116,7 @@ async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) 
         health = await fetch(pool, "/health")
         pools[str(health.json_object.get("node", pool.url))] = pool
     await _check_names(servers, pools)
+    await _check_cluster([pool for pool in pools.values() if pool is not first], status)
     await _wait_for_returning_leader(pools)
     leader = await _require_leader(pools)
     pools = {leader: pools[leader], **pools}
@@ -235,6 +236,13 @@ async def _check_names(servers: Pools, pools: Mapping[str, Pool]) -> None:
     for name, pool in pools.items():
         if not await _is_usable(servers, pool.url):
             raise ClusterError(f"The cluster has {name} at {pool.url}, a name that is not known here: {_NAME_THEM}")
+
+
+async def _check_cluster(pools: Iterable[Pool], known: Mapping[str, object]) -> None:
+    """Raise `ClusterError` if one of these nodes belongs to another cluster than the node whose status is `known`."""
+    for pool, status in (await _statuses(pools)).items():
+        if known.get("cluster_id") and status.get("cluster_id") not in (None, "", known["cluster_id"]):
+            raise ClusterError(f"The address {pool.url} leads to another cluster from here: {_NAME_THEM}")
 
 
 async def _may_patch(pool: Pool, noop: Mapping[str, object]) -> bool:

@@ -16,8 +16,9 @@ from typing import Any, Protocol
 from retinue.client.asynchronous import AsyncClient
 from retinue.client.dialing import dialed_host
 from retinue.client.exchange import NotSent, parse_address
+from retinue.client.retries import other_cluster_at
 from retinue.client.trust import Trust
-from retinue.errors import RetinueError, SettingsError, Unauthorized, Unreachable
+from retinue.errors import ClusterError, RetinueError, SettingsError, Unauthorized, Unreachable
 from retinue.plumbing import clock, resolver
 from retinue.plumbing.parsing import join_address
 from retinue.plumbing.settings import START_GRACE_S
@@ -81,8 +82,16 @@ class _Node:
     failing_since_s: float = math.inf
     name: str = ""
     """The member name that the node was last known by."""
+    listed_in: str = ""
+    """The id of the cluster that has advertised the node's address; empty if the user gave that address."""
     is_polled: bool = False
     """Whether a poll of this node has ended, with or without success, since the proxy last learned a new address."""
+
+
+def _check_cluster(url: str, node: _Node, status: dict[str, Any]) -> None:
+    """Raise `ClusterError` if an advertised address leads to another cluster, as it may behind a tunnel."""
+    if node.listed_in and status["cluster_id"] not in ("", node.listed_in):
+        raise ClusterError(other_cluster_at(url))
 
 
 class Discovery:
@@ -164,12 +173,20 @@ class Discovery:
         while True:
             access = self._access
             try:
+                if access.token and node.listed_in and not parse_address(url).tls:
+                    await self._check_without_token(url, node)
                 client = AsyncClient(url, token=access.token, ca=access.ca, timeout_s=TIMEOUT_S, retry=False)
                 async with client:
                     await self._keep_polling(url, node, client, access)
             except (RetinueError, NotSent) as error:
                 self._note_failure(url, node, error)
             await self._pause(url, node)
+
+    async def _check_without_token(self, url: str, node: _Node) -> None:
+        """Check an advertised address before the token goes there. A node that demands a token hides its cluster."""
+        with suppress(Unauthorized):
+            async with AsyncClient(url, timeout_s=TIMEOUT_S, retry=False) as client:
+                _check_cluster(url, node, await client.status())
 
     async def _keep_polling(self, url: str, node: _Node, client: AsyncClient, access: Access) -> None:
         """Poll a node until an error requires a new client, which reads the CA again in case it has changed.
@@ -239,6 +256,7 @@ class Discovery:
     async def _poll(self, url: str, node: _Node, client: AsyncClient) -> None:
         link_problem = self._link_problem
         status = await client.status()
+        _check_cluster(url, node, status)
         node.cluster_id, node.name, leader = status["cluster_id"], status["node"], self.leader
         if leader is None or node.cluster_id == leader.cluster_id:
             if leader is None or (url == leader.url and status["serving"]) or status["epoch"] > leader.epoch:
@@ -285,7 +303,7 @@ class Discovery:
         kept = [self.leader.url] if status["serving"] and self.leader is not None else self._nodes
         self._watch([*self._given, *members, *kept])
         for url in members.keys() - self._given:
-            self._nodes[url].name = members[url]
+            self._nodes[url].name, self._nodes[url].listed_in = members[url], status["cluster_id"]
 
     def _is_new(self, url: str, status: dict[str, Any]) -> bool:
         """Whether a serving node is the successor of `leader`.
@@ -305,8 +323,8 @@ class Discovery:
         needs_token = bool(config["require_token"] or config["token_file"])
         if self._needs_tokens and not needs_token:
             raise SettingsError(
-                f"Other machines reach this proxy, and {url} requires no token: set require_token on the nodes, listen "
-                "on 127.0.0.1, or pass --insecure."
+                f"Others can reach this proxy, and {url} requires no token: set require_token on the nodes, or give "
+                "the proxy neither --host nor a token. To admit others anyway, pass --host 127.0.0.1 or --insecure."
             )
         if (trust := Trust(self._access.ca)).must_fetch:
             trust = self._pinned.setdefault(self._access.ca, trust)
