@@ -21,6 +21,7 @@ def run(nodes, tmp_path, monkeypatch, capsys):
     for module in (lookup, destination):
         monkeypatch.setattr(module, "DEFAULT_URL", nodes.url(0))
     monkeypatch.setattr(lookup, "_CHECKOUT", tmp_path)
+    monkeypatch.setattr(lookup, "IMAGE_VOLUME", nodes.directory(1))  # The nodes stand for the checkout's containers.
 
     def run_subcommand(command, code=0):
         assert cli.main(command.split()) == code

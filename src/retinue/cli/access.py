@@ -14,7 +14,7 @@ from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add
 from retinue.client.cluster_url import ClusterUrl
 from retinue.client.exchange import quoted
 from retinue.cluster.local.cluster import Cluster
-from retinue.cluster.local.lookup import data_dir_from, running_cluster
+from retinue.cluster.local.lookup import nearest_directory, running_cluster
 from retinue.errors import ClusterError, Conflict, SettingsError
 from retinue.plumbing.parsing import path
 from retinue.plumbing.platforms import require_posix
@@ -37,7 +37,9 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     operator = add_subcommand(actions, "operator", _operator, "print the admin token that follows from the peer secret")
     source = operator.add_mutually_exclusive_group()
     source.add_argument(
-        "--data-dir", metavar="DIR", help="directory of the local cluster (default: DATA_DIR, else .retinue)"
+        "--data-dir",
+        metavar="DIR",
+        help="directory of the local cluster (default: DATA_DIR, else .retinue here or above)",
     )
     source.add_argument("--peer-secret-file", metavar="FILE", type=Path, help="the secret of nodes that `serve` runs")
     add_home_option(operator)
@@ -116,7 +118,7 @@ def _operator(parsed: argparse.Namespace) -> int:
 
 def _own_operator_token(parsed: argparse.Namespace) -> str:
     """The operator token of this machine's node or of the local cluster, neither of which needs to be running."""
-    directory = option_value("DATA_DIR", str(parsed.data_dir or data_dir_from(os.environ)), path)
+    directory = option_value("DATA_DIR", str(parsed.data_dir or nearest_directory(os.environ)), path)
     cluster = (None if parsed.data_dir else running_cluster(os.environ)) or Cluster.load(directory)
     if (home := destination.chosen_home(parsed, has_local_cluster=cluster is not None)) is not None:
         home.identity()  # Raises unless the directory is a home.

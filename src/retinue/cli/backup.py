@@ -172,7 +172,7 @@ def _restore(parsed: argparse.Namespace) -> int:
         place = shlex.quote(str(cluster.data_dir))
         output.note(
             f"This is a local cluster beside this machine's node: `retinue stop --data-dir {place}` ends it. Until "
-            "then, give --home to subcommands that are meant for the node."
+            "you have deleted that directory, give --home to subcommands that are meant for the node."
         )
     document = _announce(parsed, restored, document)
     timeout_s = START_TIMEOUT_S + (restored.keys + restored.elements) / START_KEYS_PER_S

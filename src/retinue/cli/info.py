@@ -55,7 +55,7 @@ _CLUSTER = """\
 setting that is the same on all nodes. Three variables describe the cluster:
 
 - `PORT` is the leader's port. The followers use the next ports.
-- `DATA_DIR` gets a subdirectory for each node. The default is `.retinue`.
+- `DATA_DIR` gets a subdirectory for each node. The default is `.retinue`, in the current folder or above it.
 - `FOLLOWER_COUNT` is the number of followers. The default is 5 for a new cluster. For an existing cluster, it is the
   number with which that cluster was created.
 
@@ -70,15 +70,31 @@ you give `require_token`, `token_file` or `tls` again, or turn one of them off.
 A directory that has served does not start once all its nodes have lost their `retinue.db`. Put the files back, or
 [restore a backup](backup.md#restoring) into the directory. To begin afresh, delete the whole directory.
 
-### Who may connect
+### The cluster of a folder
 
-On Linux, a local cluster without `host` and without tokens is *private*. Its nodes, its proxy and its dashboard admit
-only root, the user who runs them, and the users who may write to its directory, by its mode and group. These users need
-no token. To admit any other user, set `require_token` and give that user a [token](tls.md#tokens). To admit all users
-of the machine, set `host=127.0.0.1`.
+Without an address or `DATA_DIR`, a subcommand uses the nearest `.retinue` in the current folder or above it, or fails.
+To give a subfolder a cluster of its own, run `retinue start --data-dir .retinue` there once.
+
+- In a subfolder, `start`, `restart`, `up` and `restore` refuse if you may mean a new cluster: if you give a port or a
+  number of followers, or if the cluster above is in your home folder.
+- Another user's cluster above is refused, unless `DATA_DIR` names it. A cluster in a shared folder such as `/tmp` does
+  not count for the folders below.
+- In retinue's checkout, subcommands use the containers of `docker compose up` while the local cluster is stopped.
+
+## Who may connect
+
+On Linux, whatever listens without `host` and without tokens is *private*: a local cluster, a node of `retinue serve`, a
+proxy and a dashboard. Its ports admit only root, the user who runs it, and the users who may write to its directory, by
+its mode and group. These users need no token. A node with `memory`, and a proxy or dashboard with `--url`, have no
+directory.
+
+To admit certain other users, set `require_token` on the nodes, and give each user a [token](tls.md#tokens). A proxy or
+dashboard with `--url` then needs a token too. To admit all users of the machine, set `host=127.0.0.1` on the nodes, and
+give `retinue proxy` the option `--host 127.0.0.1`. A reverse proxy, Prometheus, or a node of the same cluster that runs
+as another user needs one of the two.
 
 - A connection that reaches 127.0.0.1 from another system, as from Windows to WSL, is admitted.
-- A proxy or dashboard to which you give the nodes' URLs passes on the requests of all users of the machine.
+- A proxy that has a token and no `--host` refuses to serve nodes that require no token.
 - A client that closes its connection before any reply may be refused, so let it wait for a reply.
 
 > **Warning:** macOS and WSL 1 cannot name the user of a connection. There, only `require_token` keeps the other users

@@ -14,7 +14,7 @@ from retinue.cli.options import (
     warn_of_unknown_variables,
 )
 from retinue.client.cluster_url import DEFAULT_PORT
-from retinue.cluster.local import holders
+from retinue.cluster.local import folders, holders
 from retinue.cluster.local import state as cluster_state
 from retinue.cluster.local.cluster import Cluster
 from retinue.cluster.local.lookup import DEFAULT_DATA_DIR, DEFAULT_FOLLOWERS
@@ -171,10 +171,26 @@ def read_options(parsed: argparse.Namespace, environ: Mapping[str, str]) -> Clus
     count_name, count = next((pair for pair in counts if pair[1]), ("FOLLOWER_COUNT", None))
     followers = whole_number(count_name, count, 0, MAX_FOLLOWERS)
     port = whole_number(names.get("port", "PORT"), values.pop("port", None), 1, HTTP_PORT_MAX)
-    data_dir = checked_directory(values.pop("data_dir", DEFAULT_DATA_DIR))
+    may_be_new = port is not None or followers is not None
+    data_dir = checked_directory(values.pop("data_dir", None) or _default_directory(may_be_new=may_be_new))
     shared = {name: _as_text(value) for name, value in values.items() if name not in _GIVEN_BY_CLUSTER}
     shared_names = {name: source for name, source in names.items() if name in shared or name == "port"}
     return ClusterOptions(data_dir, port, followers, shared, shared_names, unset)
+
+
+def _default_directory(*, may_be_new: bool) -> Path:
+    """The directory in which a cluster starts if none is given: that of the folder.
+
+    Raises `SettingsError` if that is above, and the user may mean a new cluster: its port or size is given, or the
+    folder above is the user's home folder, which has all projects.
+    """
+    directory = folders.folder_directory() or DEFAULT_DATA_DIR
+    if folders.is_above(directory):
+        folders.check_owner(directory)
+        if may_be_new or not folders.is_project(directory):
+            raise SettingsError(f"The folder {directory.parent} has a cluster already. {folders.choice(directory)}")
+        output.note(f"This is about the cluster of the folder {directory.parent}.")
+    return directory
 
 
 def _setting_to_unset(parsed: argparse.Namespace, name: str) -> str:

@@ -37,7 +37,7 @@ def _run(data_dir: Path, port: int | None = None) -> None:
     PROCESS_DIRECTORIES.update(cluster.health.directories)
     on_url = partial(_record, data_dir, lifetime)
     is_temporary, users = holders.is_temporary(data_dir), users_of(cluster.private_directory)
-    run(partial(_access, cluster), HOST, port, on_url, is_insecure=False, outlasts_resets=is_temporary, users=users)
+    run(partial(_access, cluster), HOST, port, on_url, outlasts_resets=is_temporary, users=users)
 
 
 def _access(cluster: Cluster) -> ChosenCluster:

@@ -59,6 +59,8 @@ PEER_PORT_OFFSET = 1000
 RESP_PORT_OFFSET = 1600
 DEFAULT_WRITE_QUORUM = 3
 DATA_PARENT = Path(".retinue")
+IMAGE_VOLUME = Path("/data")
+"""The data directory of the container image."""
 HOME_IDENTITY_FILE = "node.json"
 """The file that makes a directory a node's home."""
 START_GRACE_S = 15.0
@@ -516,6 +518,8 @@ class Settings:
     """The flag or variable that each explicit setting came from."""
     local_members: Mapping[str, str] = field(default_factory=_local_members)
     """In a local cluster, the present URL of each node of the directory, by name. See `node/driver/moves.py`."""
+    is_private: bool = False
+    """Whether the node's ports refuse the other users of the machine. `run_node` decides that."""
     quorum_rule: str = ""
     """`majority` or `all` if `write_quorum` was given as that word, and otherwise empty. See `quorum_for`."""
     warnings: list[str] = field(default_factory=list, init=False, compare=False)

@@ -56,7 +56,7 @@ print(Users(os.open(sys.argv[1], os.O_PATH), names_orphans=True)._may_use(65534)
 
 @pytest.fixture
 def port(directory, nodes):
-    nodes.start(1, memory=True)
+    nodes.start(1, memory=True, is_private=True)
     return nodes[1].resp.port
 
 

@@ -90,6 +90,7 @@ def plain(machines, monkeypatch, capsys):
     home = machines.home("retinue")
     monkeypatch.setenv("XDG_STATE_HOME", str(home.path.parent))
     monkeypatch.setattr(files, "ROOT_HOME", home.path)
+    monkeypatch.setenv("HOME", str(machines.folder))  # The operator works in the home folder, which is no project.
 
     def plain(*words: str, code: int = 0) -> str:
         assert main(words) == code

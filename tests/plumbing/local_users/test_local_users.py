@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 import psutil
 import pytest
 
+from retinue import LocalCluster
 from retinue.cli import main
 from retinue.cluster.local.cluster import Cluster
 from retinue.cluster.local.proxy import PROXY
@@ -23,6 +24,7 @@ from retinue.plumbing import processes
 from retinue.plumbing.local_users import gate, sockets
 from retinue.plumbing.local_users.gate import LINGERING_LIMIT, REFUSAL
 from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import PEER_PORT_OFFSET
 from tests.serving import PEER_SECRET, wait_until
 from tests.system.cluster.test_disk_full import may_mount
 
@@ -79,7 +81,7 @@ def directory(tmp_path, monkeypatch):
 def served(directory, nodes, request):
     if getattr(request, "param", "") == "tls":
         nodes.secret, nodes.settings["tls"] = PEER_SECRET.encode(), True
-    nodes.start(1, 2, 0)
+    nodes.start(1, 2, 0, is_private=True)
     nodes.put("blue")
     return nodes[0]
 
@@ -145,6 +147,78 @@ def test_a_started_cluster_refuses_another_user_at_every_port(tmp_path, monkeypa
             request = f"GET /status HTTP/1.1\r\nHost: localhost:{port}\r\n\r\n".encode()
             assert exchange(port, request, OWNER).startswith("HTTP/1.1 200")
             assert REFUSAL in exchange(port, request)
+
+
+@contextmanager
+def running(*words, **variables):
+    """A subcommand that listens, as a process. This yields a function that stops it and returns its log."""
+    command = [*processes.RETINUE, *map(str, words)]
+    with subprocess.Popen(command, env=os.environ | variables, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            yield lambda: process.terminate() or process.communicate()[1]
+        finally:
+            process.kill()
+
+
+def status_for(port, user):
+    return exchange(port, f"GET /status HTTP/1.1\r\nHost: localhost:{port}\r\n\r\n".encode(), user)
+
+
+def wait_for_port(port):
+    def listens():
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    wait_until(listens)
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("option", ["--data-dir=data", "--memory", "--host=127.0.0.1"])
+def test_a_served_node_is_private_unless_it_has_a_host(tmp_path, monkeypatch, option):
+    monkeypatch.chdir(tmp_path)
+    port, redis_port = free_ports(2)
+    is_open = option.startswith("--host")
+    with running("serve", "--port", port, "--resp-port", redis_port, option) as stop:
+        wait_for_port(port)
+        assert status_for(port, OWNER).startswith("HTTP/1.1 200")
+        assert (REFUSAL not in status_for(port, USER)) == is_admitted(redis_port) == is_open
+        if not is_open:
+            assert exchange(port + PEER_PORT_OFFSET, b"") == ""
+            assert "set host to 127.0.0.1" in stop()
+
+
+@pytest.mark.root
+def test_a_proxy_and_a_dashboard_of_given_nodes_are_private(retinue_node):
+    private, public, page = free_ports(3)
+    with (
+        running("proxy", "--url", retinue_node.url, "--port", private) as stop_proxy,
+        running("proxy", "--url", retinue_node.url, "--port", public, "--host", "127.0.0.1"),
+        running("dashboard", "--url", retinue_node.url, "--port", page) as stop_dashboard,
+    ):
+        for port in private, public:
+            wait_for_port(port)
+            assert exchange(port, b"PING\r\n", OWNER) == "+PONG\r\n"
+            assert is_admitted(port) == (port == public)
+        wait_for_port(page)
+        assert REFUSAL not in status_for(page, OWNER)
+        assert REFUSAL in status_for(page, USER)
+        assert "--host 127.0.0.1" in stop_proxy()
+        assert "RETINUE_TOKEN" in stop_dashboard()
+
+
+@pytest.mark.root
+def test_a_proxy_with_a_token_admits_other_users_only_to_nodes_that_require_tokens(retinue_node):
+    [port] = free_ports(1)
+    with (
+        LocalCluster(require_token=True) as cluster,
+        running("proxy", "--url", cluster.url, "--port", port, RETINUE_TOKEN=cluster.token),
+    ):
+        wait_for_port(port)
+        assert exchange(port, f"AUTH {cluster.token}\r\n".encode()) == "+OK\r\n"
+    command = [*processes.RETINUE, "proxy", "--url", retinue_node.url, "--port", "0"]
+    variables = os.environ | {"RETINUE_TOKEN": "left-over"}
+    done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, "requires no token" in done.stderr) == (2, True)
 
 
 @pytest.mark.root
@@ -284,7 +358,7 @@ def test_connections_beyond_the_waiting_limit_stay_in_the_backlog_until_the_loop
 
 @pytest.mark.root
 def test_refused_connections_leave_the_slots_to_the_owner(directory, nodes):
-    nodes.start(1, max_connections=2)
+    nodes.start(1, max_connections=2, is_private=True)
     with ExitStack() as stack:
         for _ in range(2 * LINGERING_LIMIT):
             stack.enter_context(connect(nodes[1].resp.port))
@@ -294,5 +368,5 @@ def test_refused_connections_leave_the_slots_to_the_owner(directory, nodes):
 @pytest.mark.root
 def test_a_system_without_sock_diag_admits_every_user(directory, nodes, monkeypatch):
     monkeypatch.setattr(sockets, "_NETLINK_SOCK_DIAG", 31)  # No kernel has this protocol.
-    nodes.start(1)
+    nodes.start(1, is_private=True)
     assert is_admitted(nodes[1].resp.port)

@@ -48,7 +48,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
         "--url",
         metavar="URL[,URL...]",
         help="node addresses: these and the members that they list are asked; without TLS, the token in RETINUE_TOKEN "
-        "is sent only to these (default: RETINUE_URL, else the running local cluster, else this machine's node, else "
+        "is sent only to these (default: RETINUE_URL, else the folder's cluster, else this machine's node, else "
         f"{DEFAULT_URL})",
     )
     add_home_option(parser)

@@ -22,6 +22,7 @@ from retinue.errors import ClusterError, RetinueError, SettingsError
 from retinue.plumbing import processes
 from retinue.plumbing.files import delete_file, directory_id, make_directory, move, replace_file
 from retinue.plumbing.interpreter import PYTHON
+from retinue.plumbing.local_users.users import is_private
 from retinue.plumbing.parsing import join_address, switch
 from retinue.plumbing.polling import Polls
 from retinue.plumbing.ports import PortClaims, taken_port
@@ -145,11 +146,9 @@ class Supervisor:
 
     @property
     def private_directory(self) -> str:
-        """The path of the cluster's directory, if only local users with access to it may connect to the cluster.
-
-        It is empty if the setting `host` is given or tokens are required, which shows that other clients are expected.
-        """
-        return "" if "host" in self.settings or self.leader_settings.needs_token else str(self.data_dir)
+        """The path of the cluster's directory if the cluster is private, and otherwise empty."""
+        private = is_private(has_host="host" in self.settings, has_tokens=self.leader_settings.needs_token)
+        return str(self.data_dir) if private else ""
 
     @property
     def ports(self) -> tuple[int, ...]:

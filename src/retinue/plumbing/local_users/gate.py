@@ -14,7 +14,7 @@ from typing import ClassVar, cast
 from retinue.plumbing.local_users import sockets
 from retinue.plumbing.local_users.users import Users
 
-REFUSAL = "This store is private: connect as a user who may write to its directory."
+REFUSAL = "This port is private: connect as the user who runs it. Its log says how to admit other users."
 LINGER_S = 1.0
 LINGERING_LIMIT = 32
 """This many refused connections may wait for their error. Further ones are closed at once."""

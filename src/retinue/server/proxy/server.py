@@ -18,7 +18,6 @@ from retinue.plumbing.local_users.gate import Gate, PortProtocols, listen
 from retinue.plumbing.local_users.users import Users
 from retinue.plumbing.parsing import join_address
 from retinue.plumbing.processes import TERMINATION_SIGNALS, raise_open_file_limit
-from retinue.plumbing.settings import is_loopback
 from retinue.server.proxy.dialer import LinkPacer
 from retinue.server.proxy.discovery import Access, Discovery
 from retinue.server.proxy.relay import OUTAGE_S, Relay
@@ -218,14 +217,13 @@ def run(
     port: int | None,
     on_url: Callable[[str], None],
     *,
-    is_insecure: bool,
+    needs_tokens: bool = False,
     outlasts_resets: bool = False,
     users: Users | None = None,
 ) -> None:
     """Run a proxy until a termination signal. Raises `SettingsError`, and `Unauthorized` if its token is refused."""
 
     async def serve() -> None:
-        needs_tokens = not (is_insecure or is_loopback(host))
         server = ProxyServer(find_access, needs_tokens=needs_tokens, outlasts_resets=outlasts_resets)
         ended = server.discovery.failure
         for number in TERMINATION_SIGNALS:

@@ -12,7 +12,7 @@ from retinue.errors import NotServing, SettingsError
 from retinue.node.admin.tokens import is_cluster_token
 from retinue.plumbing import clock
 from retinue.plumbing.local_users.gate import REFUSAL, Gate, PortProtocols, listen, without_tls
-from retinue.plumbing.local_users.users import own_users
+from retinue.plumbing.local_users.users import node_users
 from retinue.plumbing.tls.layer import TlsPort
 from retinue.server.resp.commands import COMMANDS, find_for_script
 from retinue.server.resp.connections.circuits import CircuitConnection
@@ -130,7 +130,7 @@ class RespServer:
         host, hosts, port = self.settings.host, self.settings.listening_hosts, self.settings.resp_port
         protocols = PortProtocols(self.new_connection, NOT_ADMITTED, self._tls.accept if self._tls else without_tls)
         try:
-            self._server = await listen(own_users(), protocols, hosts, port, BACKLOG)
+            self._server = await listen(node_users(self.settings), protocols, hosts, port, BACKLOG)
         except OSError as failed:
             message = f"resp_port={port} on {host} cannot be used: {failed.strerror}"
             if "resp_port" in self.settings.explicit or "resp" in self.settings.explicit:
