@@ -9,7 +9,7 @@ import pytest
 
 from retinue.cli.role import load_with_role
 from retinue.client.blocking import call
-from retinue.errors import DataDirError, RetinueError
+from retinue.errors import DataDirError, RetinueError, StoreDamaged
 from retinue.node.storage.store import Store
 from retinue.plumbing import processes
 from retinue.plumbing.ports import free_ports
@@ -81,10 +81,8 @@ def test_finding_the_role_hides_no_lost_commit(tmp_path):
             call(url, "POST", "/write?key=a&value=1").checked()
     os.truncate(log, size)
     assert role_with(DATA_DIR="data") == "leader"
-    store = Store(tmp_path / "data")
-    store.load()
-    store.close()
-    assert store.opened.rollback.first == 1
+    with pytest.raises(StoreDamaged, match="its newest commits are missing"):
+        Store(tmp_path / "data")
 
 
 def zero_all_files(directory):

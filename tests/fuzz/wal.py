@@ -58,7 +58,7 @@ def check(data):
         assert found.frames <= len(wal) // FRAME_BYTES
     repaired, committed = with_right_checksums(frames)
     if found := recovered(repaired):
-        assert (found.frames, found.has_bad_header, found.has_later_commits) == (committed, False, False)
+        assert (found.frames, found.has_later_commits) == (committed, False)
     files = {DATABASE: CRASHED[DATABASE], WAL: wal, WATERMARK: CRASHED[WATERMARK]}
     assert wrong_keys(*salvaged(files, with_guesses=True), KEYS) == []
 

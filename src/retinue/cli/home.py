@@ -235,7 +235,7 @@ def _health_report(home: Home) -> Report:
     if damage and (blocking or damage["obstacle"]):
         return {"damage": damage}, [f"{damage['message']} {advice}"]
     if health.status == 200:
-        return ({"damage": damage}, [damage["message"]]) if damage and damage.get("first_missing_version") else ({}, [])
+        return {}, []
     return {}, [f"It is not healthy yet: {health.json_object.get('detail')} {advice}"]
 
 

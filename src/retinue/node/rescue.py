@@ -3,7 +3,8 @@
 Meanwhile the node accepts no link, so it counts as absent. It asks the members for their standings, at the addresses
 that it still knows or that callers bring, and takes the first of the ways of `node/storage/damaged.py` that is safe.
 
-If no intact member can help, damaged ones offer each other the state before their first bad entry.
+If no intact member can help, damaged ones offer each other the state before their first bad entry. An only member that
+has lost commits waits for its owner to accept that (`node/storage/consent.py`).
 
 The node also checks its files again after growing pauses, because the damage may have been a passing read error.
 """
@@ -25,9 +26,10 @@ from retinue.node.driver.driver import Driver
 from retinue.node.driver.healing import MAX_RETRY_S, MIN_RETRY_S
 from retinue.node.links.handshake import Hello
 from retinue.node.links.inquiry import Inquiries
+from retinue.node.storage import consent
 from retinue.node.storage.copies import is_failing
 from retinue.node.storage.damaged import DamagedStore
-from retinue.node.storage.directory import free_bytes
+from retinue.node.storage.directory import free_bytes, mapped_errors
 from retinue.node.storage.wal import size_of
 from retinue.plumbing import clock
 
@@ -47,11 +49,19 @@ RECHECK_SHARE = 0.1
 class Rescue:
     """The attempts of one node to replace its damaged store. Create this before the node starts.
 
+    `continue_after_loss` replaces the store of an only member, once its owner has accepted the loss.
+
     The node checks its files again after growing pauses. With an `earlier` rescue, these go on from where that stopped.
     """
 
-    def __init__(self, driver: Driver, store: DamagedStore, earlier: Rescue | None = None) -> None:
-        self._driver, self._store = driver, store
+    def __init__(
+        self,
+        driver: Driver,
+        store: DamagedStore,
+        continue_after_loss: Callable[[DamagedStore], None],
+        earlier: Rescue | None = None,
+    ) -> None:
+        self._driver, self._store, self._continue_after_loss = driver, store, continue_after_loss
         self._addresses = {member.name: member.peer_address for member in driver.members}
         self._has_tried_alone = False
         self._differing: set[str] = set()  # the ids of the nodes whose history is not this node's
@@ -78,10 +88,13 @@ class Rescue:
         return "That node has a damaged store, and takes no part until it has healed: see `retinue doctor`."
 
     async def run(self) -> None:
-        """Return when the directory has a whole store again."""
+        """Return when the directory has a whole store again, or its files must be judged anew."""
         healing, retry_s = self._driver.healing, ASK_EVERY_S
         while not await self._recheck():
             try:
+                if self._is_loss_accepted():
+                    self.has_replaced = await self._replace(self._accept_loss)
+                    return
                 if is_failing(self._store.directory.path):
                     healing.obstacle = "failing_disk"
                 elif await self._attempt():
@@ -96,16 +109,37 @@ class Rescue:
             await asyncio.sleep(retry_s)
 
     async def _recheck(self) -> bool:
-        """Check the files again if that is due, and return whether they can be opened."""
+        """Check the files again if that is due, and return whether they have changed."""
         if (began_s := clock.node_s()) < self._recheck_at_s:
             return False
-        can_open = await _in_thread(self._store.can_open)
+        has_changed = await _in_thread(self._store.has_changed)
         self._recheck_pause_s = min(2 * self._recheck_pause_s, MAX_RETRY_S)
         self._recheck_at_s = began_s + max(self._recheck_pause_s, (clock.node_s() - began_s) / RECHECK_SHARE)
-        return can_open
+        return has_changed
+
+    @property
+    def _is_alone(self) -> bool:
+        return max(self._store.member_count, len(self._addresses)) == 1
+
+    def _is_loss_accepted(self) -> bool:
+        """Ask the owner to accept the loss, if that is a cure, and return whether it is accepted."""
+        store = self._store
+        with mapped_errors(store.where):
+            if store.kept_version is None or not self._is_alone:
+                consent.forget(store.directory.path)
+                return False
+            return consent.request(store.directory.path, store.kept_version)
+
+    def _accept_loss(self) -> bool:
+        """Replace the store, unless its files have changed since the loss was recorded. Returns whether it has."""
+        if self._store.has_changed():
+            return False
+        log.warning("The loss in %s is accepted: the node goes on as a new cluster.", self._store.where)
+        self._continue_after_loss(self._store)
+        return True
 
     def _missing_source(self) -> str | None:
-        if max(self._store.member_count, len(self._addresses)) == 1:
+        if self._is_alone:
             return "last_copy"
         return "no_source" if clock.node_s() > self._began_s + CALLERS_WAIT_S else None
 

@@ -119,9 +119,10 @@ def test_a_local_cluster_without_a_leader_names_its_lost_commits(tmp_path):
         cluster.nodes[0].kill()
         wal = tmp_path / "leader/retinue.db-wal"
         wal.write_bytes(wal.read_bytes().replace(b"ultramarine", b"ultramarinX", 1))
-        cluster.nodes[0].start()
-        with pytest.raises(ClusterError, match=r"No node leads\. Node leader .*retinue salvage"):
-            cluster.wait_for_leader(timeout_s=0.1)
+        with pytest.raises(ClusterError, match=r"^Node leader .*--accept-loss"):
+            cluster.nodes[0].start()
+        with pytest.raises(ClusterError, match=r"^No node leads\. Node leader .*retinue salvage"):
+            cluster.wait_for_leader()
 
 
 @pytest.mark.slow
@@ -263,17 +264,3 @@ def test_an_only_home_starts_with_a_warning_after_its_database_was_put_back(mach
     assert machines.run("a", "get", "color").strip() == "kept"
     assert findings(machines, "a")["damage"]["level"] == "warning"
     machines.run("a", "put", "color", "new")
-
-
-@pytest.mark.slow
-def test_a_home_that_has_lost_commits_starts_with_a_warning_and_can_be_promoted(machines):
-    machines.create("a", "init")
-    for value in ("kept", "ultramarine", "later"):
-        machines.run("a", "put", "color", value)
-    machines.kill("a")
-    wal = machines.home("a").data_dir / "retinue.db-wal"
-    wal.write_bytes(wal.read_bytes().replace(b"ultramarine", b"ultramarinX", 1))
-    assert "retinue salvage" in machines.run("a", "start")
-    assert json.loads(machines.run("a", "restart", "--json"))["damage"]["obstacle"] == "last_copy"
-    machines.run("a", "promote", "--accept-loss")
-    assert machines.run("a", "get", "color").strip() == "kept"

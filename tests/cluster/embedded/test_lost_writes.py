@@ -1,36 +1,60 @@
-"""A store that has lost all its databases does not open. A program is warned of one that has lost some writes."""
+"""A store whose files prove a loss does not open until its owner has accepted the loss."""
 
 import os
 import shutil
 import signal
-import subprocess
 
 import pytest
 
-from retinue import LocalCluster
+from retinue import LocalCluster, cli
 from retinue.cluster.local.served import MARKER
 from retinue.errors import ClusterError
 from retinue.plumbing.ports import free_ports
-from tests.cluster.embedded.programs import HOLDER, program, run_subcommand
+from tests.cluster.embedded.programs import run_subcommand
+from tests.system.disks.damages import accept_command_in
 from tests.waiting import wait_until
 
-MISSING, LOST = "are missing.", "no node's retinue.db is left"
+LOST = "no node's retinue.db is left"
+
+
+def fill_and_lose(directory, lost, **options):
+    """Lose the files `lost` of a killed node. Returns a token, and the last fencing token before the loss."""
+    with LocalCluster(directory=directory, **options) as store:
+        store.client().put("session", "ada")
+    with LocalCluster(directory=directory) as store:
+        store.client().delete("session")
+        with store.client().lock("report") as lock:
+            found = store.token, lock.fencing_token
+        store.leader.kill()
+    for file in directory.glob(f"leader/{lost}"):
+        file.unlink()
+    return found
+
+
+def refusal_of(directory):
+    with pytest.raises(ClusterError) as refused:
+        LocalCluster(directory=directory).start()
+    assert not refused.value.detail.startswith("After "), "the refusal is no timeout"
+    return refused.value.detail
 
 
 @pytest.mark.main
-def test_each_program_is_warned_once_without_setting_up_logging(directory, tmp_path, caplog):
-    LocalCluster(directory=directory).start().stop()
-    earlier = shutil.copy(directory / "leader/retinue.db", tmp_path)
+@pytest.mark.parametrize(("lost", "kept"), [("retinue.db-wal", ["session"]), ("retinue.db*", [])])
+def test_a_store_opens_only_after_the_printed_command_and_repeats_no_fencing_token(directory, lost, kept):
+    directory /= "ada's shop"
+    token, fencing_token = fill_and_lose(directory, lost, require_token=True, tls=True)
+    refusal_of(directory)
+    command = accept_command_in(refusal_of(directory))
+    for _ in range(2):
+        assert cli.main(command) == 0
     with LocalCluster(directory=directory) as store:
-        store.client().put("a", 1)
-    assert not caplog.text
-    shutil.copy(earlier, directory / "leader/retinue.db")
-    with LocalCluster(directory=directory):
-        LocalCluster(directory=directory).start().stop()
-        assert caplog.text.count(MISSING) == 1
-        for arguments in "", ", max_data_bytes='64MiB'":  # The second program restarts the node.
-            with program(directory, HOLDER.replace(").start", f"{arguments}).start"), stderr=subprocess.PIPE) as other:
-                assert other.communicate()[1].count(MISSING) == 1
+        assert ([each.key for each in store.client().scan("session")], store.token) == (kept, token)
+        with store.client().lock("report") as lock:
+            assert lock.fencing_token > fencing_token
+        assert cli.main(command) == 0
+        store.leader.kill()
+    (directory / "leader/retinue.db-wal").unlink()
+    assert accept_command_in(refusal_of(directory)) == command, "no consent holds for the next loss"
 
 
 @pytest.mark.parametrize(
@@ -73,17 +97,22 @@ def test_the_supervisor_does_not_restart_an_only_node_without_its_database(direc
         assert store.nodes[0].pid is None
 
 
-def test_a_node_that_starts_with_an_earlier_database_is_reported(directory, tmp_path, caplog):
+def test_an_open_store_refuses_further_programs_and_goes_on_after_the_command(directory, tmp_path):
     with LocalCluster(directory=directory) as store:
-        (node,), database = store.nodes, directory / "leader/retinue.db"
+        (node,), database, client = store.nodes, directory / "leader/retinue.db", store.client()
+        client.put("a", "kept")
         node.stop()
         earlier = shutil.copy(database, tmp_path)
         node.start()
-        store.client().put("a", 1)
+        lost = client.put("a", "lost")
         node.stop()
         shutil.copy(earlier, database)
-        node.start()
-        assert "are missing" in caplog.text
+        with pytest.raises(ClusterError, match="--accept-loss"):
+            node.start()
+        assert cli.main(accept_command_in(refusal_of(directory))) == 0
+        store.wait_for_leader()
+        assert store.client().get("a").value == "kept"
+        assert store.client().put("a", "new").version > lost.version
 
 
 @pytest.mark.parametrize("nodes", [pytest.param(1, marks=pytest.mark.slow), 3])

@@ -23,6 +23,7 @@ from retinue.errors import DataDirError, RetinueError
 from retinue.node.storage.directory import connect_sqlite
 from retinue.node.storage.store import Store
 from retinue.plumbing.ports import free_ports
+from retinue.server.backup.seeding import seed
 from tests.cluster.home.test_leaving import three
 from tests.releases.recorded import PREVIOUS, PREVIOUS_VERSION, source_of
 from tests.waiting import wait_until
@@ -133,7 +134,7 @@ def stored_home(folder, base: int, entries: list[Entry], epochs: dict[int, int])
     def fill(settings, _meta) -> None:
         with closing(Store(settings.data_dir)) as store:
             configuration = Configuration(1, metadata={"token/app": "kept", "ticket/x": "dropped"})
-            recovering.seed(store, cluster_id, configuration, [], {}, nodes=3)
+            seed(store, cluster_id, configuration, [], {}, nodes=3)
             saves = [SaveEntries(entries, []), *(SaveEpoch(*each) for each in epochs.items())]
             store.commit([*saves, SaveState(msgspec.structs.replace(store.load().hard, promised=max(epochs)))])
 

@@ -11,29 +11,46 @@ import pytest
 from msgspec import json
 from msgspec.structs import replace
 
-from retinue.core.entries import Configuration, Entry, HardState, Kind, Location
+from retinue.core.entries import Configuration, HardState, Location
 from retinue.core.events import SaveEntries, SaveState
 from retinue.core.log import Log
+from retinue.core.origin import supersedes
 from retinue.errors import StoreDamaged
+from retinue.node.storage import consent
 from retinue.node.storage.copies import MAX_HEALINGS, is_failing
-from retinue.node.storage.directory import Rollback
+from retinue.node.storage.damaged import DamagedStore
 from retinue.node.storage.losses import has_outdated_wal
 from retinue.node.storage.rows import text_checksum
 from retinue.node.storage.store import CHECKPOINT_BYTES, Store
 from retinue.node.storage.watermark import read_watermark
+from retinue.plumbing.settings import Settings
 from retinue.server.backup.restoring import has_data
+from retinue.server.backup.succession import continue_after_loss
 from tests.node.storage.samples import load, put, puts, tamper, write
 from tests.system.disks.damages import read_files, roll_back
 
-ALONE = HardState("me", "leader", 1, "c", promised=1, configuration=Configuration(0), voter=True)
+CLUSTER_ID = "c" * 32
+ALONE = HardState("me", "leader", 1, CLUSTER_ID, promised=1, configuration=Configuration(0), voter=True)
 TWO_MEMBERS = Configuration(0, roster=dict.fromkeys(["leader", "follower1"], Location("", "")))
 FILE, WAL, INDEX, MARK = "retinue.db", "retinue.db-wal", "retinue.db-shm", "watermark"
 
 
-def reopen(directory):
-    with closing(Store(directory, starts_alone=True)) as store:
-        image = store.load()
-        return store.opened, image.hard, {key for key, _ in Log(image).rows.items()}
+def kept_version(directory):
+    """Check that the store does not open, and return the version that is left if its owner accepts the loss."""
+    with pytest.raises(StoreDamaged) as refused:
+        load(directory)
+    with closing(DamagedStore(directory, refused.value.fields["damage"])) as store:
+        assert not store.has_changed()
+        assert not store.rebuild_alone()
+        return store.kept_version
+
+
+def accept(directory):
+    """Go on after the loss, and return the hard state and the keys."""
+    with closing(DamagedStore(directory, "a test")) as store:
+        continue_after_loss(Settings(data_dir=directory), store)
+    image = load(directory)
+    return image.hard, set(Log(image).rows)
 
 
 def copy_while_in_use(directory, late_files, early=(), late=()):
@@ -51,40 +68,58 @@ def copy_while_in_use(directory, late_files, early=(), late=()):
 
 
 @pytest.mark.parametrize("late_files", [[MARK], [INDEX], [MARK, INDEX]], ids=str)
-def test_an_only_member_keeps_a_copy_and_skips_the_missing_versions(tmp_path, caplog, late_files):
-    files = copy_while_in_use(tmp_path, late_files, late=[SaveState(replace(ALONE, promised=9))])
-    opened, hard, keys = reopen(tmp_path)
-    assert (opened.rollback, hard.promised) == ((Rollback(4, 6), 9) if MARK in late_files else (Rollback(4, None), 1))
-    assert opened.rollback.summary in caplog.text
-    assert (keys, hard.voter, hard.node_id, hard.cluster_id) == ({"key1", "key2", "key3"}, True, "me", "c")
-    assert hard.trusted > 6
-    assert {name: files[name] for name in (FILE, WAL, MARK)}.items() <= read_files(tmp_path / "damaged").items()
-    again, *state = reopen(tmp_path)
-    assert (again.rollback, state) == (None, [hard, keys])
+def test_an_only_member_is_left_unchanged_until_its_loss_is_accepted(tmp_path, late_files):
+    files = copy_while_in_use(tmp_path, late_files)
+    evidence = {name: files[name] for name in (FILE, WAL, MARK)}
+    for _ in range(2):
+        assert kept_version(tmp_path) == 3
+        assert evidence.items() <= read_files(tmp_path).items()
+    hard, keys = accept(tmp_path)
+    assert (keys, hard.voter, hard.trusted > 6) == ({"key1", "key2", "key3"}, True, True)
+    assert supersedes(hard.cluster_id, CLUSTER_ID)
+    assert evidence.items() <= read_files(tmp_path / "damaged").items()
+
+
+def test_a_node_whose_watermark_knows_another_member_does_not_go_on_alone(tmp_path):
+    copy_while_in_use(tmp_path, [MARK], late=[SaveState(replace(ALONE, configuration=TWO_MEMBERS))])
+    assert kept_version(tmp_path) is None
 
 
 @pytest.mark.parametrize(
-    "saves",
-    [
-        {"late": [SaveState(replace(ALONE, configuration=TWO_MEMBERS))]},
-        {"early": [SaveState(replace(ALONE, configuration=TWO_MEMBERS))], "late": [SaveState(ALONE)]},
-        {"early": [SaveEntries([Entry(4, 1, Kind.CONFIG, "", json.encode(TWO_MEMBERS))])]},
-        {"early": [SaveEntries([put(5, "after a hole")])]},
-    ],
-    ids=["grown", "shrunk", "growing", "hole"],
+    "hard", [replace(ALONE, configuration=TWO_MEMBERS), replace(ALONE, name="follower1")], ids=["two", "joining"]
 )
-def test_another_member_or_a_hole_costs_the_vote(tmp_path, saves):
-    copy_while_in_use(tmp_path, [MARK], **saves)
-    opened, hard, _ = reopen(tmp_path)
-    assert (opened.rollback, opened.lost_commits, hard.voter) == (None, True, False)
+def test_a_node_whose_store_knows_another_member_only_loses_its_vote(tmp_path, hard):
+    copy_while_in_use(tmp_path, [MARK], early=[SaveState(hard)])
+    hard = load(tmp_path).hard
+    assert (hard.lost_commits, hard.voter) == (True, False)
+
+
+def test_an_accepted_loss_keeps_the_writes_after_a_hole(tmp_path):
+    copy_while_in_use(tmp_path, [MARK], early=[SaveEntries([put(5, "after a hole")])])
+    assert kept_version(tmp_path) == 5
+    assert accept(tmp_path)[1] == {"key1", "key2", "key3", "after a hole"}
 
 
 @pytest.mark.parametrize("damage", [lambda wal: wal.replace(b"key2", b"keyX", 1), lambda wal: bytes(len(wal))])
-def test_a_broken_write_ahead_log_costs_an_only_member_its_vote(tmp_path, damage):
+def test_a_broken_write_ahead_log_is_a_loss_after_which_no_version_repeats(tmp_path, damage):
     write(tmp_path, SaveState(ALONE))
     files = copy_while_in_use(tmp_path, [])
     (tmp_path / WAL).write_bytes(damage(files[WAL]))
-    assert load(tmp_path).hard.lost_commits
+    assert kept_version(tmp_path) < 2
+    assert accept(tmp_path)[0].trusted > 6
+
+
+def test_a_loss_that_an_earlier_release_has_noted_must_be_accepted_too(tmp_path):
+    write(tmp_path, SaveEntries(puts(1, 2)), SaveState(ALONE.after_lost_commits("another")))
+    assert kept_version(tmp_path) == 2
+    hard, keys = accept(tmp_path)
+    assert (keys, hard.voter, hard.lost_commits) == ({"key1", "key2"}, True, False)
+
+
+def test_versions_rise_after_a_loss_although_the_clock_is_behind(tmp_path):
+    future = 4 * 10**15
+    copy_while_in_use(tmp_path, [MARK], late=[SaveEntries([put(future, "lost")])])
+    assert accept(tmp_path)[0].trusted > future
 
 
 def test_a_database_can_be_put_back_again_and_again_unless_it_has_a_bad_row(tmp_path):
@@ -93,39 +128,55 @@ def test_a_database_can_be_put_back_again_and_again_unless_it_has_a_bad_row(tmp_
     for _ in range(MAX_HEALINGS):
         write(tmp_path, SaveEntries([put(last + 1, "later")]))
         (tmp_path / FILE).write_bytes(saved)
-        opened, hard, keys = reopen(tmp_path)
-        assert (opened.rollback, keys) == (Rollback(3, last + 1), {"key1", "key2"})
-        assert hard.trusted > last + 1
+        assert kept_version(tmp_path) == 2
+        hard, keys = accept(tmp_path)
+        assert (keys, hard.trusted > last + 1) == ({"key1", "key2"}, True)
         last = hard.trusted
     assert not is_failing(tmp_path)
     (tmp_path / FILE).write_bytes(saved)
     tamper(tmp_path, "UPDATE entries SET value = 'x' WHERE version = 1")
-    with pytest.raises(StoreDamaged):
-        reopen(tmp_path)
-    assert (tmp_path / "damaged" / FILE).read_bytes() == saved
+    assert kept_version(tmp_path) is None
 
 
-def test_deleting_the_database_of_a_stopped_only_member_resets_it(tmp_path):
-    write(tmp_path, SaveState(ALONE), SaveEntries(puts(1, 3)))
-    (tmp_path / FILE).unlink()
-    assert not has_data(tmp_path)
-    opened, hard, keys = reopen(tmp_path)
-    assert (opened.rollback, keys, hard.voter) == (Rollback(1, 3), set(), True)
-    assert hard.trusted > 3
-    (tmp_path / FILE).unlink()
-    with pytest.raises(StoreDamaged, match="it had data"):
-        Store(tmp_path, starts_alone=False)
-
-
-@pytest.mark.parametrize("has_crashed", [False, True], ids=["in a cluster", "after a crash"])
-def test_any_other_missing_database_is_damage(tmp_path, has_crashed):
-    write(tmp_path, SaveState(replace(ALONE, nodes=3)))
-    if has_crashed:
-        copy_while_in_use(tmp_path, [])
-    for file in tmp_path.glob(f"{FILE}*"):
+@pytest.mark.parametrize("lost", [FILE, WAL, f"{FILE}*"])
+def test_an_only_member_that_has_lost_everything_goes_on_empty_only_with_consent(tmp_path, lost):
+    copy_while_in_use(tmp_path, [])
+    for file in tmp_path.glob(lost):
         file.unlink()
-    with pytest.raises(StoreDamaged, match="it had data"):
-        reopen(tmp_path)
+    assert kept_version(tmp_path) == 0
+    hard, keys = accept(tmp_path)
+    assert (keys, hard.voter, hard.trusted > 6) == (set(), True, True)
+
+
+@pytest.mark.parametrize(("nodes", "kept"), [(1, 0), (3, None)])
+def test_a_deleted_database_is_damage_and_leaves_room_for_a_restore(tmp_path, nodes, kept):
+    write(tmp_path, SaveState(replace(ALONE, nodes=nodes)), SaveEntries(puts(1, 3)))
+    (tmp_path / FILE).unlink()
+    assert kept_version(tmp_path) == kept
+    assert not has_data(tmp_path)
+
+
+def test_a_consent_holds_only_for_its_loss(tmp_path):
+    write(tmp_path, SaveState(ALONE))
+    assert consent.accept(tmp_path) is None
+    assert not consent.request(tmp_path, 5)
+    assert (consent.accept(tmp_path), consent.accept(tmp_path)) == (5, 5)
+    assert consent.request(tmp_path, 5)
+    assert not consent.request(tmp_path, 3), "more was lost since"
+    assert consent.accept(tmp_path) == 3
+    load(tmp_path)
+    assert not consent.request(tmp_path, 3), "the files were put back, and the node has served since"
+
+
+def test_a_waiting_store_notices_that_other_files_were_put_back(tmp_path):
+    write(tmp_path, SaveState(ALONE), SaveEntries(puts(1, 2)))
+    earlier = (tmp_path / FILE).read_bytes()
+    write(tmp_path, SaveEntries(puts(3, 1)))
+    (tmp_path / FILE).unlink()
+    with closing(DamagedStore(tmp_path, "a test")) as store:
+        assert not store.has_changed()
+        (tmp_path / FILE).write_bytes(earlier)
+        assert store.has_changed()
 
 
 def copy_changed_files(source, target):
@@ -215,8 +266,7 @@ def test_a_node_that_got_a_member_never_continues_alone(tmp_path):
         store.commit([SaveEntries(puts(2, 1))])
         files = read_files(tmp_path)
     roll_back(tmp_path, files | {WAL: b"", MARK: b""})
-    opened, hard, _ = reopen(tmp_path)
-    assert (opened.rollback, hard.voter) == (None, False)
+    assert not load(tmp_path).hard.voter
 
 
 COMMIT_WITHOUT_ROOT = """

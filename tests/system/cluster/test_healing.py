@@ -111,8 +111,9 @@ def test_a_healing_leaves_the_space_for_writes_unless_the_node_stops(start_clust
     settings = {"write_quorum": "0", "scrub_interval_s": "0.05", "min_free_bytes": str(1 << 40)}
     tight = Cluster(cluster.data_dir, cluster.ports, settings)
     try:
+        closed = read_watermark(tight.node_dir("leader"))
         tight.launch()
-        wait_until(lambda: not read_watermark(tight.node_dir("leader")).is_closed)
+        wait_until(lambda: read_watermark(tight.node_dir("leader")) not in (None, closed))
         spoil_row(tight, "leader")
         wait_for_damage(tight, "leader", state="rewriting", obstacle="no_space")
     finally:
@@ -253,13 +254,10 @@ def test_further_damage_does_not_replace_the_only_copy_of_lost_commits(start_clu
     wal = lose_newest_commits(cluster)
     cluster.launch()
     first = wait_for_damage(cluster, "leader", obstacle="last_copy")
+    assert first["kept_version"] > 0
     (cluster.node_dir("leader") / "retinue.db").unlink()
-    second = wait_for_damage(cluster, "leader", obstacle="last_copy", found=2)
-    assert second["message"] != first["message"]
-    cluster.stop()
-    cluster.launch()
-    restarted = wait_for_damage(cluster, "leader", obstacle="last_copy")
-    assert restarted["message"] == second["message"], "a restart keeps the last cause"
+    wait_for_damage(cluster, "leader", obstacle="last_copy", kept_version=0)
+    assert cli.main(["promote", "--accept-loss", "--data-dir", first["data_dir"]]) == 0
     assert (cluster.node_dir("leader") / "damaged" / "retinue.db-wal").read_bytes() == wal
 
 
@@ -303,17 +301,18 @@ def test_a_node_without_space_serves_from_memory_and_heals_when_some_is_freed(st
         wal = lose_newest_commits(cluster)
         shutil.rmtree(disk / "damaged")
         (disk / "ballast").write_bytes(bytes(shutil.disk_usage(disk).free - 2_000_000))
-        with pytest.raises(RetinueError, match="make space for one"):
+        with pytest.raises(RetinueError, match="--accept-loss"):
             cluster.start()
+        cluster.request("leader", "POST", "/promote", {"accept_loss": True}).checked()
+        wait_for_damage(cluster, "leader", obstacle="no_space")
         (disk / "ballast").unlink()
-        cluster.launch()
-        wait_for_damage(cluster, "leader", obstacle="last_copy")
+        wait_for_damage(cluster, "leader", state="healed")
         assert (disk / "damaged" / "retinue.db-wal").read_bytes() == wal
     finally:
         subprocess.run(["umount", "--lazy", disk], check=True)
 
 
-def test_an_only_member_serves_a_copy_whose_watermark_is_ahead_and_uses_no_version_twice(start_cluster):
+def test_an_only_member_serves_no_torn_copy_until_it_is_promoted_and_uses_no_version_twice(start_cluster):
     cluster = start_cluster(0, write_quorum=0, scrub_interval_s=0)
     data_dir = cluster.node_dir("leader")
     with connect(cluster.ports[0]) as client:
@@ -325,9 +324,16 @@ def test_an_only_member_serves_a_copy_whose_watermark_is_ahead_and_uses_no_versi
     put(cluster, "key", "after the copy")
     cluster.kill("leader")
     roll_back(data_dir, files)
+    cluster.launch()
+    wait_for_damage(cluster, "leader", state="waiting", obstacle="last_copy", kept_version=kept)
+    for path in "/kv/key", "/kv/key?read=local", "/health":
+        refusal = cluster.request("leader", "GET", path)
+        assert refusal.status == 503
+        assert f"retinue promote --accept-loss --data-dir {data_dir}" in refusal.json_object["detail"]
+    assert cluster.request("leader", "POST", "/promote", {}).status == 503
+    assert cli.main(["promote", "--accept-loss", "--url", cluster.url("leader")]) == 0
     cluster.start()
-    damage = wait_for_damage(cluster, "leader", state="healed", obstacle=None, copy=str(data_dir / "damaged"))
-    assert (damage["first_missing_version"], damage["last_missing_version"]) == (kept + 1, kept + 1)
+    wait_for_damage(cluster, "leader", state="healed", obstacle=None, copy=str(data_dir / "damaged"))
     with connect(cluster.ports[0]) as client:
         assert (client.llen("list"), client.strlen("key"), client.ttl("expiring") > 0) == (2, len("current"), True)
     assert status(cluster, "leader")["floor"] > kept + 2

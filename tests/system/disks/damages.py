@@ -1,6 +1,8 @@
 """What a failing disk does to a file. Each damage but `missing` is made in place, so that a running node meets it."""
 
 import random
+import re
+import shlex
 from pathlib import Path
 
 KINDS = ("bit", "zeros", "garbage", "truncated", "emptied", "missing", "stale_file", "stale_block")
@@ -19,6 +21,11 @@ def roll_back(data_dir: Path, earlier: Files) -> None:
         (data_dir / name).unlink()
     for name, content in earlier.items():
         (data_dir / name).write_bytes(content)
+
+
+def accept_command_in(text: str) -> list[str]:
+    """The arguments of the command that a refusal names for accepting a loss."""
+    return shlex.split(re.search("`retinue (promote --accept-loss --data-dir .+?)`", text)[1])
 
 
 def damage_a_file(data_dir: Path, earlier: Files, rng: random.Random) -> str:

@@ -58,7 +58,7 @@ class Node:
         self.name, self.port, self.url = name, port, f"http://127.0.0.1:{port}"
         self.data_dir, self.log_file = folder / name, folder / f"{name}.log"
         self.settings: dict[str, object] = {}
-        self.has_reported_damage = self.has_reported_rollback = False
+        self.has_reported_damage = False
         self.crashes: list[int] = []
         """The exit codes with which it has ended by itself."""
         self._process: psutil.Process | None = None
@@ -105,7 +105,6 @@ class Node:
         with suppress(RetinueError):
             status = call(self.url, "GET", "/status", timeout_s=5).checked().json_object
             self.has_reported_damage |= bool(status.get("damage") or status["lost_commits"])
-            self.has_reported_rollback |= bool((status.get("damage") or {}).get("first_missing_version"))
             return status
         return {}
 

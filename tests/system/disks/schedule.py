@@ -202,10 +202,9 @@ class Schedule:
                     *report["keys_in_doubt"]
                 }
                 assert not silent, f"lost: the salvage had no doubt of {sorted(silent)}"
+            elif "wipe" not in cures:
+                assert self._ledger.is_prefix(values), "lost: more than the newest writes"
             return f"loss announced, cured by {cures}"
-        if not self._others and self._victim.has_reported_rollback:
-            assert self._ledger.is_prefix(values), "lost: more than the newest writes"
-            return "loss announced, serves an earlier state"
         if self._when == "rolled back":
             return "undetectable loss, consistent rollback"
         is_power_cut = self._signal == signal.SIGKILL and self._reboots

@@ -48,10 +48,7 @@ def test_a_single_node_loses_nothing_in_silence(new_rack, damage):
     write_and_cut(rack, rack.names, "leader", damage)
     rack.cluster.launch()
     wait_until(lambda: rack.status("leader"), "it responds")
-    if (rack.status("leader")["damage"] or {}).get("last_missing_version"):
-        assert damage in ("truncated", "deleted"), "a broken write-ahead log stops the node"
-        assert (rack.disks["leader"].path / COPY_NAME / DATABASE_NAME).exists()
-    elif rack.status("leader")["voter"]:  # The database file may just have got all that the WAL had.
+    if rack.status("leader")["voter"]:  # The database file may just have got all that the WAL had.
         assert rack.lost() == []
     else:
         wait_until(lambda: rack.status("leader")["damage"]["obstacle"] == "last_copy", "it names the obstacle")

@@ -7,7 +7,8 @@ from pathlib import Path
 from retinue.cluster.local import owner
 from retinue.core.quorum import is_member_name
 from retinue.errors import ClusterError
-from retinue.node.storage.watermark import WATERMARK_NAME
+from retinue.node.storage import consent
+from retinue.node.storage.watermark import WATERMARK_NAME, read_watermark
 
 MARKER = "has-served"
 """The name of the empty file that marks a directory which has served data.
@@ -39,12 +40,19 @@ def is_lost(data_dir: Path) -> bool:
 
 
 def check_not_lost(data_dir: Path) -> None:
-    """Raise `ClusterError` if the directory has had a database, and has none now."""
-    if is_lost(data_dir):
-        raise ClusterError(
-            f"{data_dir} has had a store, but no node's retinue.db is left: put the files back, restore a backup into "
-            "it, or delete the whole directory to begin with an empty store."
-        )
+    """Raise `ClusterError` if the directory has had a database and has none now, unless that loss is accepted."""
+    if not is_lost(data_dir):
+        return
+    node_dir, advice = data_dir / "leader", "To begin with an empty store, delete the whole directory."
+    if (mark := read_watermark(node_dir)) is not None and mark.is_of_only_leader:
+        with suppress(OSError):
+            if consent.request(node_dir, kept_version=0):
+                return
+            advice = consent.accept_advice(node_dir, kept_version=0)
+    raise ClusterError(
+        f"{data_dir} has had a store, but no node's retinue.db is left: put the files back, or restore a backup into "
+        f"it. {advice}"
+    )
 
 
 def _has_served(data_dir: Path) -> bool:

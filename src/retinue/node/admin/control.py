@@ -14,6 +14,8 @@ from retinue.node.links.network import NetworkPatch, check_peer
 from retinue.node.memory import MemoryMonitor
 from retinue.node.naming import epoch_note
 from retinue.node.refusals import lack_of_followers, not_leader, takeover_error, write_error
+from retinue.node.storage import consent
+from retinue.node.storage.directory import mapped_errors
 from retinue.node.view import ClusterView
 from retinue.plumbing.parsing import acknowledgements
 from retinue.plumbing.polling import Polls
@@ -136,15 +138,26 @@ class Control:
         Raises `NoQuorum` if too few nodes respond to rule out the loss of an acknowledged write. `accept_loss` declares
         the unresponsive nodes lost: this node leads without them, and nodes with new disks get a vote.
         """
+        if accept_loss and self._accept_own_loss():  # The response cannot wait, as the node reopens its ports.
+            return self._promotion(f"The loss is accepted. Node {self._cluster.display_name} reloads, and then leads.")
         self._cluster.refuse_if_shut_out()
         deadline = self._driver.now_ms + (PROMOTE_TIMEOUT_MS if timeout_ms is None else timeout_ms)
         result = await self._driver.call(PromoteRequested(0, accept_loss, deadline))
         if result.outcome is not Outcome.COMMITTED:
             raise takeover_error(result, self._cluster.display_name, self._driver.replica.takeover)
         await self._wait_for_quorum(deadline)
+        return self._promotion(self._promotion_message(result.version))
+
+    def _accept_own_loss(self) -> bool:
+        """Accept the loss for which an only member serves no data, and return whether there is one."""
+        opened = self._driver.store.opened
+        with mapped_errors(opened.where):
+            return bool(opened.damage) and consent.accept(self._driver.settings.data_dir) is not None
+
+    def _promotion(self, message: str) -> dict[str, object]:
         return {
             "status": "success",
-            "message": self._promotion_message(result.version),
+            "message": message,
             "node": self._cluster.name,
             "role": self._cluster.role,
             "epoch": self._driver.replica.epoch,

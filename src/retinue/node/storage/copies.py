@@ -81,13 +81,13 @@ def begin_copy(data_dir: Path, what: str, *, blames_disk: bool = True) -> Path:
     return copy
 
 
-def copy_files(directory: DataDirectory, what: str, *, blames_disk: bool = True) -> None:
+def copy_files(directory: DataDirectory, what: str) -> None:
     """Copy a store that stays in use, in place of the earlier copy."""
     make_way_for_copy(directory.path, lost_commits=False)
     wal = wal_of(directory.database)
     if shutil.disk_usage(directory.path).free < size_of(directory.database) + 2 * size_of(wal) + _SPARE_BYTES:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-    copy = begin_copy(directory.path, what, blames_disk=blames_disk)
+    copy = begin_copy(directory.path, what)
     for file in (wal, directory.path / WATERMARK_NAME):
         if file.exists():
             with file.open("rb") as source, replacing(copy / file.name) as target:

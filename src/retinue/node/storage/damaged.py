@@ -1,13 +1,15 @@
-"""A store that was found damaged at a start: what is left of it, and the two ways to replace it.
+"""A store that was found damaged at a start: what is left of it, and the ways to replace it.
 
 If the node's promise and its entries above the trusted prefix are intact, it has forgotten nothing that it has promised
 or acknowledged. It only lacks committed state, which any replica can give, so the store is *rebuilt* and the node keeps
 its vote. Otherwise the node must *start over* as another node, without a vote.
+
+An only member can do neither if it has lost commits. It goes on with the rest once its owner has accepted the loss.
 """
 
 import dataclasses
 import uuid
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from itertools import islice
 from pathlib import Path
@@ -21,11 +23,11 @@ from retinue.core.messages import Snapshot
 from retinue.errors import StorageError, StoreDamaged
 from retinue.node.storage import format3
 from retinue.node.storage.copies import make_way_for_copy
-from retinue.node.storage.directory import DataDirectory, OpenReport, SqliteConnection, mapped_errors
+from retinue.node.storage.directory import DataDirectory, OpenReport, SqliteConnection, damaged, is_blank, mapped_errors
 from retinue.node.storage.losses import Evidence
 from retinue.node.storage.manifest import HIGHEST, LOWEST, weigh
 from retinue.node.storage.memory import MemoryStore
-from retinue.node.storage.reading import StoreHead, check_database, check_structure, clean_marker, read_head
+from retinue.node.storage.reading import StoredRows, StoreHead, check_database, check_structure, clean_marker, read_head
 from retinue.node.storage.rewriting import ReplacementStore
 from retinue.node.storage.rows import (
     SELECT_ENTRIES,
@@ -50,6 +52,8 @@ class DamagedStore(MemoryStore):
     """The store's small tables; `None` if they are damaged too."""
     needed: int | None = None
     """The lowest version that a snapshot must have to rebuild this store; `None` if the store cannot be rebuilt."""
+    kept_version: int | None = None
+    """The last version that is left, if this is an only member that can go on once its loss is accepted."""
     _has_current_rows = False
 
     def __init__(self, data_dir: Path, what: str) -> None:
@@ -77,6 +81,9 @@ class DamagedStore(MemoryStore):
         self.hard = msgspec.structs.replace(hard, name=name, trusted=0, floor=0, chain=0, quarantined=False)
         if self.head is not None:
             self._meta = dict(self.head.meta)
+        if self.member_count == 1:
+            with suppress(StorageError):
+                self.kept_version = self._check_files()
 
     @contextmanager
     def _reading(self) -> Iterator[SqliteConnection]:
@@ -90,7 +97,9 @@ class DamagedStore(MemoryStore):
             evidence = Evidence(self.directory)
         with self._reading() as db:
             head = self.head = read_head(db, self.where)
-            if head.format == format3.FORMAT or head.hard.quarantined or evidence.has_lost_commits(db, head):
+            if head.format == format3.FORMAT or head.hard.quarantined:
+                return
+            if evidence.has_lost_commits(db, head) or evidence.needs_consent(db, head):
                 return
             if head.manifest is None:  # Then only the checks of an earlier release show that no row is missing.
                 check_structure(db, self.where)
@@ -109,18 +118,62 @@ class DamagedStore(MemoryStore):
                     return
                 self.needed -= 1
 
-    def can_open(self) -> bool:
-        """Whether the files pass the checks of a start by now. SQLite reports a passing read error as damage too."""
-        with suppress(StorageError), mapped_errors(self.where):
-            if is_empty(self.directory.database):
-                return False
-            evidence = Evidence(self.directory)
-            with self._reading() as db:
-                head = read_head(db, self.where)
-                evidence.has_lost_commits(db, head)  # It raises if the rest cannot be used.
-                check_database(db, self.where, head)
-            return True
+    def has_changed(self) -> bool:
+        """Whether the files pass the checks of a start by now, or show another loss than before.
+
+        Files may have been put back, and SQLite reports a passing read error as damage too.
+        """
+        with suppress(StorageError):
+            kept_version = self._check_files()
+            return kept_version is None or (self.member_count == 1 and kept_version != self.kept_version)
         return False
+
+    def _check_files(self) -> int | None:
+        """Check the files as a start does, and return the last version that is left if a loss must be accepted.
+
+        Raises `StorageError` if what is left cannot be used.
+        """
+        if self._has_lost_everything():
+            return 0
+        with mapped_errors(self.where):
+            evidence = Evidence(self.directory)
+        with self._reading() as db:
+            head = read_head(db, self.where)
+            evidence.has_lost_commits(db, head)  # It raises if the rest cannot be used.
+            check_database(db, self.where, head)
+            if not evidence.needs_consent(db, head):
+                return None
+            [(last,)] = db.execute("SELECT max(version) FROM entries")
+        return max(head.hard.trusted, last or 0)
+
+    def _has_lost_everything(self) -> bool:
+        """Whether only the watermark is left of a cluster that this node has bootstrapped and has to itself.
+
+        Raises `StorageError` if the database is empty otherwise.
+        """
+        mark = read_watermark(self.directory.path)
+        was_alone = mark is not None and mark.is_of_only_leader
+        with mapped_errors(self.where):
+            has_file = not is_empty(self.directory.database)
+        if not has_file:
+            if not was_alone:
+                raise damaged(self.where, "it is empty")
+            return True
+        if not was_alone:
+            return False
+        with self._reading() as db:
+            return is_blank(db, self.where) or not read_head(db, self.where).hard.cluster_id
+
+    @contextmanager
+    def remains(self) -> Iterator[Image]:
+        """What an only member keeps when its loss is accepted. Read it in the block. Raises `StorageError`."""
+        if self._has_lost_everything():
+            yield Image(HardState("", "leader", 1), {}, (), (), 0)
+            return
+        with self._reading() as db:
+            head = read_head(db, self.where)
+            rows = StoredRows(db, head.hard)
+            yield Image(head.hard, head.epochs, rows.entries(), rows.slices(), rows.covered)
 
     def intact_prefix(self) -> Log | None:
         """The state before this store's first bad entry, as a snapshot for another damaged member.
@@ -189,11 +242,19 @@ class DamagedStore(MemoryStore):
     def start_over(self) -> bool:
         """Replace the damaged store by an empty one, with which the node never bootstraps a new cluster."""
         with mapped_errors(self.where):
-            make_way_for_copy(self.directory.path, lost_commits=self.had_lost_commits)
+            make_way_for_copy(self.directory.path, lost_commits=self.had_lost_commits)  # That may free needed space.
         with closing(ReplacementStore(self.directory)) as fresh:
-            fresh.finish(HardState(uuid.uuid4().hex, lost_commits=True), {}, {}, self.what)
-            self.directory.replace_database()
+            self.replace_by(fresh, HardState(uuid.uuid4().hex, lost_commits=True), {})
         return True
+
+    def replace_by(
+        self, fresh: ReplacementStore, hard: HardState, meta: Mapping[str, str], *, blames_disk: bool = True
+    ) -> None:
+        """Finish a store that has no history, put it in the place of this one, and set the damaged files aside."""
+        with mapped_errors(self.where):
+            make_way_for_copy(self.directory.path, lost_commits=self.had_lost_commits)
+        fresh.finish(hard, {}, meta, self.what, blames_disk=blames_disk)
+        self.directory.replace_database()
 
     def close(self) -> None:
         """Release the directory."""

@@ -30,10 +30,18 @@ class ReplacementStore:
         with mapped_errors(self.store.where):
             sync_path(self.store.directory.database)
 
-    def finish(self, hard: HardState, epochs: Mapping[int, int], meta: Mapping[str, str], what: str) -> None:
+    def finish(
+        self,
+        hard: HardState,
+        epochs: Mapping[int, int],
+        meta: Mapping[str, str],
+        what: str,
+        *,
+        blames_disk: bool = True,
+    ) -> None:
         """Save the hard state, epochs and metadata, and make the database durable for `DataDirectory.replace_database`.
 
-        `what` was the damage.
+        `what` was the damage. With `blames_disk`, it counts towards a failing disk.
         """
         store = self.store
         store.commit([*(SaveEpoch(epoch, start) for epoch, start in epochs.items()), SaveState(hard)])
@@ -44,7 +52,7 @@ class ReplacementStore:
             raise DiskFull(f"There is no space left for {store.where}: free some.")
         self.sync()
         with mapped_errors(store.where):
-            begin_copy(self._directory.path, what)
+            begin_copy(self._directory.path, what, blames_disk=blames_disk)
 
     def close(self) -> None:
         """Close the fresh store, and delete its subdirectory with whatever is left in it."""

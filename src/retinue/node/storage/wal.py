@@ -142,7 +142,6 @@ class RecoveredWal:
 
         The first of the two was synced, so a power cut cannot have torn it.
         """
-        self.has_bad_header = False
         if is_empty(database) or not size_of(wal_of(database)):
             return
         with closing(connect_read_only(database)) as db:
@@ -154,7 +153,6 @@ class RecoveredWal:
         frame_bytes = FRAME_HEADER_BYTES + page_bytes
         with wal_of(database).open("rb") as file:
             self.salts, self.frames = _salts_of(file.read(HEADER_BYTES)), index.frames
-            self.has_bad_header = not self.salts
             starts = range(HEADER_BYTES + self.frames * frame_bytes, os.fstat(file.fileno()).st_size - 16, frame_bytes)
             heads = (os.pread(file.fileno(), FRAME_HEADER_BYTES, start) for start in starts)
             commits = Counter(head[8:16].hex() for head in heads if any(head[4:8]))

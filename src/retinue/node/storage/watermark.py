@@ -50,8 +50,11 @@ class Watermark(msgspec.Struct, frozen=True, omit_defaults=True):
     weight: int = 0
     last: int = 0
     """The highest version that the store had at this commit."""
-    is_closed: bool = False
-    """Whether the node has stopped cleanly. Earlier releases neither write nor read this."""
+
+    @property
+    def is_of_only_leader(self) -> bool:
+        """Whether the node was the only member of a cluster, under the name that a new cluster would give it."""
+        return self.members == 1 and self.name == "leader" and self.cluster_id != ""
 
 
 def member_count(hard: HardState) -> int:
@@ -87,13 +90,13 @@ class WatermarkWriter:
         self._syncer: ThreadPoolExecutor | None = None
         self._is_due = threading.Event()
 
-    def describe(self, serial: int, hard: HardState, *, is_closed: bool = False) -> None:
+    def describe(self, serial: int, hard: HardState) -> None:
         """Take note of a durable manifest, for the next `write`."""
         members = member_count(hard)
         mark = Watermark(
             serial, hard.cluster_id, hard.name, members, hard.promised, hard.trusted, self._boot, hard.lost_commits
         )
-        text = msgspec.json.encode(msgspec.structs.replace(mark, is_closed=is_closed))
+        text = msgspec.json.encode(mark)
         self._checksum = crc32(text)
         self._first_line = (b"%s %d" % (text, self._checksum)).ljust(_FIRST_LINE_BYTES - 1) + b"\n"
 

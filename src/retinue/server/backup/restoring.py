@@ -95,6 +95,7 @@ def restore_into(
                 raise DataDirError(
                     f"{data_dir} has data, which a restore never overwrites: move it away, or choose another directory."
                 )
+            directory.forget_last_process()  # Its WAL index describes a database that is gone.
             with staged_store(data_dir, meta or {}) as store:
                 restored = _fill(store, reader, name, nodes, write_quorum, progress)
         except DiskFull:

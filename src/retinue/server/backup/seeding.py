@@ -17,7 +17,7 @@ from retinue.core.keyspace.collection import HASH, STREAM, decode_patch
 from retinue.core.keyspace.names import Names
 from retinue.core.keyspace.stream_layout import LAST_ID, Head
 from retinue.core.origin import base_version
-from retinue.core.quorum import next_epoch
+from retinue.core.quorum import next_epoch, number_of
 from retinue.errors import DataDirError, DiskFull
 from retinue.node.storage.directory import DATABASE_NAME
 from retinue.node.storage.store import Store
@@ -77,7 +77,7 @@ def seed(
         name=name,
         nodes=nodes,
         cluster_id=cluster_id,
-        promised=next_epoch(0, 0, nodes),
+        promised=next_epoch(0, number_of(name), nodes),
         trusted=base,
         floor=base,
         configuration=configuration,
