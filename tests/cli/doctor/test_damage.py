@@ -248,19 +248,3 @@ def test_the_last_home_is_salvaged_by_the_printed_advice(machines):
     for words in map(shlex.split, re.findall("`retinue (.+?)`", follow(machines, found["last_copy"]))):
         machines.run("a", *words, "--yes" if words[0] == "leave" else "--background")
     assert machines.run("a", "get", "color").strip() == "blue"
-
-
-def test_an_only_home_starts_with_a_warning_after_its_database_was_put_back(machines):
-    machines.create("a", "init")
-    database = machines.home("a").data_dir / "retinue.db"
-    machines.run("a", "put", "color", "kept")
-    machines.run("a", "stop")
-    saved = database.read_bytes()
-    machines.run("a", "start")
-    machines.run("a", "put", "color", "missing")
-    machines.run("a", "stop")
-    database.write_bytes(saved)
-    assert "an earlier state" in machines.run("a", "start")
-    assert machines.run("a", "get", "color").strip() == "kept"
-    assert findings(machines, "a")["damage"]["level"] == "warning"
-    machines.run("a", "put", "color", "new")

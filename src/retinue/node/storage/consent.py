@@ -8,7 +8,7 @@ would keep its writes, so that a consent holds for no greater loss. Functions ra
 import shlex
 from pathlib import Path
 
-from retinue.plumbing.files import delete_file, move
+from retinue.plumbing.files import delete_file, move, replace_file
 
 RECORDS = "loss-after-*"
 """The pattern of the record's names."""
@@ -31,7 +31,7 @@ def request(data_dir: Path, kept_version: int) -> bool:
     accepted = _record(data_dir, kept_version, "accepted")
     if not (found.exists() or accepted.exists()):  # In this order, a rename in between cannot hide both.
         forget(data_dir)
-        found.touch(0o600)
+        replace_file(found, b"")
     return accepted.exists()
 
 

@@ -21,6 +21,7 @@ from retinue.node.storage.store import Store
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.processes import RETINUE
 from retinue.plumbing.settings import RESP_PORT_OFFSET
+from tests.node.storage.test_rollback import accept
 from tests.releases.recorded import unpack
 from tests.server.backup.salvage.stores import DATABASE, WAL, files_in, overwritten, stored
 from tests.server.backup.salvage.test_damage import MANY
@@ -146,14 +147,13 @@ def test_the_steps_bring_a_local_cluster_back(capsys, monkeypatch) -> None:
         run(capsys, "stop")
 
 
-def test_commits_that_a_start_has_dropped_are_found_in_its_copy(capsys) -> None:
+def test_commits_that_an_accepted_loss_has_dropped_are_found_in_the_copy(capsys) -> None:
     _, files, _ = stored([*MANY[:50], [], *MANY[50:]])
     files[WAL] = overwritten(files[WAL], 20 * 4096, bytes(4096))
     (data_dir := Path("node")).mkdir()
     for name, content in files.items():
         (data_dir / name).write_bytes(content)
-    with closing(Store(data_dir)) as store:
-        store.load()
+    accept(data_dir)
     hint = re.search(r"try (--data-dir .*)\.", run(capsys, "salvage", "first", "--data-dir", "node"))
     report = json.loads(run(capsys, "salvage", "second", *shlex.split(hint[1]), "--json"))
     assert (report["keys"], report["keys_in_doubt"]) == (100, [])
