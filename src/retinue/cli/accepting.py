@@ -1,13 +1,15 @@
-"""`retinue promote --accept-loss --data-dir`: let a cluster's only node go on without the writes that it has lost."""
+"""`retinue promote --accept-loss`: let a cluster's only node go on without the writes that it has lost."""
 
 import argparse
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from retinue.cli import output
 from retinue.cli.changes import STALLED_S, waiting_for
 from retinue.cli.options import option_value
-from retinue.errors import BadRequest, ClusterError, Conflict, DataDirError
+from retinue.client.blocking import Client
+from retinue.errors import BadRequest, ClusterError, Conflict, DataDirError, NotServing, Unreachable
 from retinue.node.storage import consent
 from retinue.node.storage.watermark import WATERMARK_NAME
 from retinue.plumbing.parsing import path
@@ -16,6 +18,8 @@ from retinue.plumbing.polling import Polls
 from retinue.plumbing.processes import alive
 
 _POLL_S = 0.05
+_NEW_STORE = "the node to write its new store; `retinue doctor` names any obstacle"
+_STALLED = "The loss is accepted, but the node does not go on yet: `retinue doctor` says why."
 
 
 def accept_loss(parsed: argparse.Namespace) -> int:
@@ -41,6 +45,16 @@ def accept_loss(parsed: argparse.Namespace) -> int:
     return output.result(parsed, fields, lambda: output.print_line(message))
 
 
+def await_reload(client: Client) -> None:
+    """Wait until a node that has accepted its loss over HTTP passes its health check."""
+    with waiting_for(_NEW_STORE):
+        for _ in Polls(_POLL_S, STALLED_S):
+            with suppress(NotServing, Unreachable):
+                client.request("GET", "/health")
+                return
+    raise ClusterError(_STALLED)
+
+
 def _check_is_of_node(data_dir: Path) -> None:
     if not any((data_dir / name).exists() for name in (WATERMARK_NAME, "lock")):
         raise Conflict(f"{data_dir} is not the data directory of a node: give the one that the node's error names.")
@@ -52,10 +66,10 @@ def _await_node(data_dir: Path) -> bool:
 
     if (node := lock_holder(data_dir)) is None:
         return False
-    with waiting_for("the node to write its new store; `retinue doctor` names any obstacle"):
+    with waiting_for(_NEW_STORE):
         for _ in Polls(_POLL_S, STALLED_S):
             if not consent.is_pending(data_dir):
                 return True
             if not alive(node):
                 return False
-    raise ClusterError("The loss is accepted, but the node does not go on yet: `retinue doctor` says why.")
+    raise ClusterError(_STALLED)

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from retinue import cli
 from retinue.cluster.local.cluster import Cluster
 from retinue.errors import ClusterError, Unreachable
 from tests.clusters import RecordedCluster, StartCluster
@@ -169,7 +170,7 @@ def test_a_lone_node_continues_with_its_remaining_data_when_the_operator_accepts
     cluster.launch()
     wait_until(lambda: "--accept-loss" in reason_of(cluster, "leader"), "the node reports why it does not lead")
     assert cluster.request("leader", "PUT", "/kv/color", {"value": "blue"}).status == 503
-    cluster.request("leader", "POST", "/promote?timeout_ms=500", {"accept_loss": True}, timeout_s=10).checked()
+    assert cli.main(["promote", "--accept-loss", "--url", cluster.url("leader")]) == 0
     assert get(cluster, "key0") == 0
     put(cluster, "color", "blue")
     cluster.restart("leader")

@@ -139,7 +139,7 @@ class Control:
         the unresponsive nodes lost: this node leads without them, and nodes with new disks get a vote.
         """
         if accept_loss and self._accept_own_loss():  # The response cannot wait, as the node reopens its ports.
-            return self._promotion(f"The loss is accepted. Node {self._cluster.display_name} reloads, and then leads.")
+            return self._promotion(f"The loss is accepted, and node {self._cluster.display_name} goes on.")
         self._cluster.refuse_if_shut_out()
         deadline = self._driver.now_ms + (PROMOTE_TIMEOUT_MS if timeout_ms is None else timeout_ms)
         result = await self._driver.call(PromoteRequested(0, accept_loss, deadline))
