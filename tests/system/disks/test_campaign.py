@@ -27,6 +27,11 @@ def test_damaged_files_lose_nothing_in_silence(tmp_path, seeds):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+def test_a_database_that_ends_within_its_schema_gets_advice(tmp_path):
+    done = campaign(tmp_path, 1196, "--count", 1)
+    assert (done.returncode, "retinue.db truncated at 75 " in done.stdout) == (0, True), done.stdout + done.stderr
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 44])
 def test_the_campaign_finds_the_losses_of_an_earlier_release(tmp_path, seed):
