@@ -44,6 +44,7 @@ def test_a_served_node_without_its_database_does_not_start_empty():
     try:
         wait_until(lambda: "--accept-loss" in LOG.read_text(), "it logs the command", 60)
         assert call(url, "PUT", "/kv/a", {"value": "2"}).status == 503
+        assert "--accept-loss" in call(url, "GET", "/backup").json_object["detail"]
         assert cli.main(accept_command_in(LOG.read_text())) == 0
         wait_until(lambda: is_healthy(url), "it goes on", 60)
         with pytest.raises(Conflict, match="earlier cluster"):

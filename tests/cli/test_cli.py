@@ -133,7 +133,8 @@ def test_requests(
         ["config", "write_quorum"],
     ],
 )
-def test_bad_usage_exits_with_2_and_one_line(argv: list[str], capfd: pytest.CaptureFixture[str]) -> None:
+def test_bad_usage_exits_with_2_and_one_line(argv, capfd, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)  # The checkout may have a stopped cluster.
     assert cli.main(argv) == 2
     output = capfd.readouterr()
     assert output.out == ""

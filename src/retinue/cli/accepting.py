@@ -36,7 +36,10 @@ def accept_loss(parsed: argparse.Namespace) -> int:
         raise DataDirError(f"{data_dir} cannot be written ({error.strerror}): run this command again.") from None
     if kept_version is None:
         _check_is_of_node(data_dir)
-        message = f"No loss waits to be accepted in {data_dir}, so nothing was changed."
+        message = (
+            f"The node in {data_dir} has asked for no consent, so nothing was changed. A node looks for a loss at its "
+            "start. If it then refuses to serve, do what its error says."
+        )
     elif _await_node(data_dir):
         message = "The loss is accepted, and the node goes on."
     else:

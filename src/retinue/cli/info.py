@@ -72,15 +72,17 @@ The settings are in `cluster.json`. Without them, a store that has a generated `
 you give `require_token`, `token_file` or `tls` again, or turn one of them off.
 
 A directory that has served does not start once all its nodes have lost their `retinue.db`. Put the files back, or
-[restore a backup](backup.md#restoring) into the directory. To begin afresh, delete the whole directory.
+[restore a backup](backup.md#restoring) into the directory. To begin afresh, delete the whole directory, or with a
+single node [accept the loss](repair.md#accepting-a-loss).
 
 ### The cluster of a folder
 
-Without an address or `DATA_DIR`, a subcommand uses the nearest `.retinue` in the current folder or above it, or fails.
-To give a subfolder a cluster of its own, run `retinue start --data-dir .retinue` there once.
+Without an address or `DATA_DIR`, a subcommand looks for `.retinue` in the current folder and above it. If it finds one,
+it uses that cluster or fails. To give a subfolder a cluster of its own, run `retinue start --data-dir .retinue` there
+once.
 
-- In a subfolder, `start`, `restart`, `up` and `restore` refuse if you may mean a new cluster: if you give a port or a
-  number of followers, or if the cluster above is in your home folder.
+- In a subfolder, `restore` refuses, because you may mean a new cluster. So do `start`, `restart` and `up` if you give
+  any setting, or if the cluster above is in your home folder.
 - Another user's cluster above is refused, unless `DATA_DIR` names it. A cluster in a shared folder such as `/tmp` does
   not count for the folders below.
 - In retinue's checkout, subcommands use the containers of `docker compose up` while the local cluster is stopped.

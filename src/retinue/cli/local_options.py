@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 
 from retinue.cli import output
+from retinue.cli.destination import note_folder_above
 from retinue.cli.options import (
     add_setting_options,
     given_settings,
@@ -171,7 +172,7 @@ def read_options(parsed: argparse.Namespace, environ: Mapping[str, str]) -> Clus
     count_name, count = next((pair for pair in counts if pair[1]), ("FOLLOWER_COUNT", None))
     followers = whole_number(count_name, count, 0, MAX_FOLLOWERS)
     port = whole_number(names.get("port", "PORT"), values.pop("port", None), 1, HTTP_PORT_MAX)
-    may_be_new = port is not None or followers is not None
+    may_be_new = any((values, unset, port, followers is not None, parsed.subcommand == "restore"))
     data_dir = checked_directory(values.pop("data_dir", None) or _default_directory(may_be_new=may_be_new))
     shared = {name: _as_text(value) for name, value in values.items() if name not in _GIVEN_BY_CLUSTER}
     shared_names = {name: source for name, source in names.items() if name in shared or name == "port"}
@@ -181,15 +182,17 @@ def read_options(parsed: argparse.Namespace, environ: Mapping[str, str]) -> Clus
 def _default_directory(*, may_be_new: bool) -> Path:
     """The directory in which a cluster starts if none is given: that of the folder.
 
-    Raises `SettingsError` if that is above, and the user may mean a new cluster: its port or size is given, or the
-    folder above is the user's home folder, which has all projects.
+    Raises `SettingsError` if that is above, and the user may mean a new cluster: the command would change the cluster,
+    or the folder above is the user's home folder, which has all projects.
     """
     directory = folders.folder_directory() or DEFAULT_DATA_DIR
-    if folders.is_above(directory):
-        folders.check_owner(directory)
-        if may_be_new or not folders.is_project(directory):
-            raise SettingsError(f"The folder {directory.parent} has a cluster already. {folders.choice(directory)}")
-        output.note(f"This is about the cluster of the folder {directory.parent}.")
+    if not folders.is_above(directory) or folders.is_unused(directory):
+        return DEFAULT_DATA_DIR
+    folders.check_owner(directory)
+    if may_be_new or not folders.is_project(directory):
+        advice = folders.choice(directory, f"add `--data-dir {DEFAULT_DATA_DIR}`")
+        raise SettingsError(f"The folder {directory.parent} has a cluster already. {advice}")
+    note_folder_above(directory)
     return directory
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from retinue import tokens
 from retinue.cli import build_parser, destination, main
+from retinue.cli.local_options import read_options
 from retinue.cluster.home.files import Home, Identity
 from retinue.cluster.local import lookup
 from retinue.cluster.local.cluster import Cluster
@@ -87,12 +88,33 @@ def test_a_folder_that_everyone_shares_is_no_project(run, blog):
 
 
 def test_a_start_that_may_mean_a_new_cluster_leaves_the_one_above_alone(run, blog, monkeypatch):
-    for line in f"start --port {free_ports(1)[0]}", "restart --follower-count 2":
-        assert "retinue start --data-dir .retinue" in run(line, 2)
+    for line in f"start --port {free_ports(1)[0]}", "restart --follower-count 2", "start --require-token", "restore f":
+        assert "add `--data-dir .retinue`" in run(line, 2)
     monkeypatch.setenv("HOME", str(blog.data_dir.parent))
     for line in "start", "restart", "up":
-        assert "retinue start --data-dir .retinue" in run(line, 2)
+        assert "add `--data-dir .retinue`" in run(line, 2)
     assert "is stopped" in run("get k", 4)
+
+
+def test_a_start_that_has_failed_above_binds_other_subcommands_but_no_start(run, blog):
+    for file in blog.data_dir.iterdir():
+        file.unlink()
+    assert "No running node was found" in run("delete k", 4)
+    assert (
+        read_options(build_parser().parse_args(["start", "--port", "8100"]), {}).data_dir.absolute().parent
+        == Path.cwd()
+    )
+
+
+def test_a_cluster_in_the_home_folder_is_named_when_a_folder_below_uses_it(run, blog, monkeypatch, capsys):
+    monkeypatch.setenv("HOME", str(blog.data_dir.parent))
+    try:
+        blog.start()
+        for line in "put k own", "stop":
+            assert main(line.split()) == 0
+            assert f"the cluster of the folder {blog.data_dir.parent}." in capsys.readouterr().err
+    finally:
+        blog.stop()
 
 
 @pytest.mark.root

@@ -6,6 +6,7 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
+from retinue.cluster.local.identity import STATE_FILE
 from retinue.errors import SettingsError
 from retinue.plumbing.platforms import IS_WINDOWS
 from retinue.plumbing.settings import DATA_PARENT
@@ -40,6 +41,13 @@ def is_above(directory: Path) -> bool:
     return directory != DATA_PARENT
 
 
+def is_unused(directory: Path) -> bool:
+    """Whether a directory has neither a cluster's state nor a node's data, as after a failed first start."""
+    with suppress(OSError):
+        return not any(each.name == STATE_FILE or each.is_dir() for each in directory.iterdir())
+    return False
+
+
 def is_project(directory: Path) -> bool:
     """Whether a cluster's directory belongs to a project of this user. The user's home folder is no project."""
     return is_own(directory) and os.path.realpath(directory.parent) != os.path.realpath(os.path.expanduser("~"))  # noqa: PTH111 - never raises
@@ -51,14 +59,13 @@ def check_owner(directory: Path) -> None:
     That user could put any address and any setting into it.
     """
     if is_above(directory) and not is_own(directory):
-        raise SettingsError(
-            f"The cluster of the folder {directory.parent} belongs to another user. {choice(directory)}"
-        )
+        advice = choice(directory, f"run `retinue start --data-dir {DATA_PARENT}`")
+        raise SettingsError(f"The cluster of the folder {directory.parent} belongs to another user. {advice}")
 
 
-def choice(directory: Path) -> str:
+def choice(directory: Path, step_for_own: str) -> str:
     """The advice for a user who must choose between a cluster in a folder above, and one for the current folder."""
     return (
         f"To use it, run this in that folder, or set DATA_DIR={shlex.quote(str(directory))}. To give the current "
-        f"folder a cluster of its own, run `retinue start --data-dir {DATA_PARENT}`."
+        f"folder a cluster of its own, {step_for_own}."
     )
