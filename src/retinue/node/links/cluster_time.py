@@ -42,6 +42,8 @@ class ClusterTime:
         """Whether this node has heard one of a release whose pings and pongs carry no time."""
         self._members = 1
         self._bounds: Bounds | None = None
+        self._bounds_ms: tuple[float, float] | None = None
+        """The bounds in milliseconds, with which reading the time takes half as long."""
         self._updated_ns = 0
         self._round: dict[str, tuple[int, Bounds]] = {}
         """The wall clocks of the other nodes in this round of pings, each with the arrival of its pong."""
@@ -51,14 +53,14 @@ class ClusterTime:
 
         It ends TTLs.
         """
-        if self._bounds is not None:
-            return int(clock.now_s() * 1e9 + self._bounds[0]) // 1_000_000
+        if self._bounds_ms is not None:
+            return int(clock.now_s() * 1000 + self._bounds_ms[0])
         return time.time_ns() // 1_000_000 if self._members < 2 or self._trusts_own_clock() else 0
 
     def latest_ms(self) -> int:
         """The latest time that it may be, in ms since 1970. It begins TTLs."""
-        if self._bounds is not None:
-            return int(clock.now_s() * 1e9 + self._bounds[1]) // 1_000_000
+        if self._bounds_ms is not None:
+            return int(clock.now_s() * 1000 + self._bounds_ms[1])
         return time.time_ns() // 1_000_000
 
     def latest_ns(self) -> int:
@@ -69,13 +71,18 @@ class ClusterTime:
         """Note the size of the cluster. The only member of a cluster follows its own wall clock."""
         self._members = count
         if count < 2:
-            self._bounds = None
+            self._set(None)
+
+    def _set(self, bounds: Bounds | None) -> None:
+        self._bounds = bounds
+        self._bounds_ms = None if bounds is None else (bounds[0] / 1e6, bounds[1] / 1e6)
 
     # --- the node that is dialed ---
 
     def adopt(self, bounds: Bounds) -> None:
         """Take over the bounds that a ping has carried."""
-        self._bounds, self._updated_ns = bounds, monotonic_ns()
+        self._set(bounds)
+        self._updated_ns = monotonic_ns()
 
     def reading(self) -> Reading:
         """This node's clocks, for a pong."""
@@ -100,7 +107,7 @@ class ClusterTime:
         if reading.bounds is not None:
             self._hear_bounds(_sum(reading.bounds, offset))
         elif self._bounds is None and self._trusts_own_clock():  # The present keys have their TTLs by this clock.
-            self._bounds = own
+            self._set(own)
         self._round = {other: heard for other, heard in self._round.items() if heard[0] >= sent_ns}
         self._round[name] = now_ns, _sum(reading.wall, offset)
         self._hear_walls([own, *(wall for _, wall in self._round.values())])
@@ -109,21 +116,21 @@ class ClusterTime:
     def _widen(self, now_ns: int) -> None:
         drift_ns, self._updated_ns = int((now_ns - self._updated_ns) * DRIFT), now_ns
         if self._bounds is not None:
-            self._bounds = _sum(self._bounds, (-drift_ns, drift_ns))
+            self._set(_sum(self._bounds, (-drift_ns, drift_ns)))
 
     def _hear_bounds(self, other: Bounds) -> None:
         if self._bounds is None:
-            self._bounds = other
+            self._set(other)
         elif not _overlap(self._bounds, other):  # One monotonic clock has stood still, as in a paused virtual machine.
-            self._bounds = min(self._bounds[0], other[0]), max(self._bounds[1], other[1])
+            self._set((min(self._bounds[0], other[0]), max(self._bounds[1], other[1])))
 
     def _hear_walls(self, walls: Sequence[Bounds]) -> None:
         """Narrow the bounds to the middle of these wall clocks. Only more than a minority can move them elsewhere."""
         middle, minority = _between(walls, _minority(len(walls))), _minority(self._members)
         if self._bounds is None or _overlap(self._bounds, middle):
-            self._bounds = _narrowed(self._bounds, middle)
+            self._set(_narrowed(self._bounds, middle))
         elif len(walls) > minority:
-            self._bounds = _narrowed(self._bounds, _between(walls, minority))
+            self._set(_narrowed(self._bounds, _between(walls, minority)))
 
     def _trusts_own_clock(self) -> bool:
         return self._members < 2 or self.has_older_peer or self.leads_alone()
