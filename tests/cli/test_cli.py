@@ -106,7 +106,7 @@ def test_requests(
     (tmp_path / "FILE").write_bytes(b"[1]\n\xff")
     (tmp_path / "JSON").write_bytes(b"[1]\n")
     monkeypatch.chdir(tmp_path)
-    node = make_node((200, RECEIPT))
+    node = make_node((200, RECEIPT | {"role": "leader"}))
     monkeypatch.setenv("RETINUE_TOKEN", "secret")
     monkeypatch.setenv("RETINUE_URL", node.url)
     assert cli.main(argv) == 0

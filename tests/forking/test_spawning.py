@@ -15,6 +15,18 @@ from tests.waiting import wait_until
 pytestmark = pytest.mark.skipif(not can_fork(), reason="this kernel cannot change the command line of a process")
 
 
+def settled_status(proc):
+    """Some fields of a process's status, read while it starts no thread, for which glibc blocks all signals."""
+    fields = {}
+
+    def read():
+        fields.update(re.findall(r"(PPid|SigBlk|SigCgt):(.*)", (proc / "status").read_text()))
+        return not fields["SigBlk"].strip().startswith("fffffff")
+
+    wait_until(read, "the node accepts signals")
+    return fields
+
+
 def observe_node(port, log):
     """Run a node until it serves, and return what can be seen of its process."""
     environment = os.environ | {"PORT": str(port), "WRITE_QUORUM": "0", "RETINUE_MEMORY": "true", "FOLLOWERS": ""}
@@ -24,7 +36,7 @@ def observe_node(port, log):
         proc = Path("/proc", str(node.pid))
         seen = {name: (proc / name).read_bytes() for name in ("cmdline", "environ", "limits")}
         seen |= {name: (proc / name).readlink() for name in ("cwd", "exe", "fd/0", "fd/1", "fd/2")}
-        seen |= re.findall(r"(PPid|SigBlk|SigCgt):(.*)", (proc / "status").read_text())
+        seen |= settled_status(proc)
         seen["pipes"] = sum(file.is_fifo() for file in (proc / "fd").iterdir())
         seen["session"] = {node.pid: "its own", os.getsid(0): "that of the tests"}.get(os.getsid(node.pid))
     finally:
