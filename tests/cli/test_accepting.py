@@ -4,13 +4,14 @@ import json
 import os
 import signal
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from retinue import Client, cli
 from retinue.client.blocking import call
-from retinue.errors import Conflict, RetinueError
+from retinue.errors import Conflict, NotServing, RetinueError
 from retinue.plumbing import processes
 from retinue.plumbing.ports import free_ports
 from tests.cli.test_role import LOG, serving
@@ -45,6 +46,10 @@ def test_a_served_node_without_its_database_does_not_start_empty():
         wait_until(lambda: "--accept-loss" in LOG.read_text(), "it logs the command", 60)
         assert call(url, "PUT", "/kv/a", {"value": "2"}).status == 503
         assert "--accept-loss" in call(url, "GET", "/backup").json_object["detail"]
+        with Client(url, timeout_s=3600) as client:  # A client that retried would outlast the test.
+            for request in partial(client.get, "a"), partial(client.put, "a", 2), client.scan:
+                with pytest.raises(NotServing, match="--accept-loss"):
+                    request()
         assert cli.main(accept_command_in(LOG.read_text())) == 0
         wait_until(lambda: is_healthy(url), "it goes on", 60)
         with pytest.raises(Conflict, match="earlier cluster"):

@@ -141,7 +141,7 @@ def _save(parsed: argparse.Namespace, file: Path, on_kept: Callable[[Path], None
                 on_kept=on_kept,
             )
         except (NoLeader, NoQuorum, NotLeader, NotServing, Unreachable) as error:
-            if parsed.stale:
+            if parsed.stale or "kept_version" in error.fields:
                 raise
             hint = "A backup needs a leader with a quorum. With --stale any node will do, but writes may be missing."
             raise type(error)(f"{error.detail} {hint}", **error.fields) from None

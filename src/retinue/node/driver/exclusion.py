@@ -175,7 +175,10 @@ class Exclusion:
 
     def refusal(self) -> NotServing:
         """The error for any request for data while `verdict` is set."""
-        return NotServing(self.message or "", shut_out=self.membership_verdict)
+        error, damage = NotServing(self.message or "", shut_out=self.membership_verdict), self._driver.healing.damage
+        if damage is not None and damage.kept_version is not None:
+            error.fields["kept_version"] = damage.kept_version  # No retry helps until the owner accepts the loss.
+        return error
 
     # --- asking ---
 
