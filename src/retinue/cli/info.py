@@ -82,7 +82,7 @@ it uses that cluster or fails. To give a subfolder a cluster of its own, run `re
 once.
 
 - In a subfolder, `restore` refuses, because you may mean a new cluster. So do `start`, `restart` and `up` if you give
-  any setting, or if the cluster above is in your home folder.
+  any setting, also in the environment, or if the cluster above is in your home folder.
 - Another user's cluster above is refused, unless `DATA_DIR` names it. A cluster in a shared folder such as `/tmp` does
   not count for the folders below.
 - In retinue's checkout, subcommands use the containers of `docker compose up` while the local cluster is stopped.

@@ -190,8 +190,9 @@ def _default_directory(*, may_be_new: bool) -> Path:
         return DEFAULT_DATA_DIR
     folders.check_owner(directory)
     if may_be_new or not folders.is_project(directory):
+        risk = ", which this command, its options or settings in the environment could change" if may_be_new else ""
         advice = folders.choice(directory, f"add `--data-dir {DEFAULT_DATA_DIR}`")
-        raise SettingsError(f"The folder {directory.parent} has a cluster already. {advice}")
+        raise SettingsError(f"The folder {directory.parent} has a cluster already{risk}. {advice}")
     note_folder_above(directory)
     return directory
 

@@ -177,7 +177,7 @@ class Exclusion:
         """The error for any request for data while `verdict` is set."""
         error, damage = NotServing(self.message or "", shut_out=self.membership_verdict), self._driver.healing.damage
         if damage is not None and damage.kept_version is not None:
-            error.fields["kept_version"] = damage.kept_version  # No retry helps until the owner accepts the loss.
+            error.fields["kept_version"] = damage.kept_version  # A client does not wait for the owner.
         return error
 
     # --- asking ---
