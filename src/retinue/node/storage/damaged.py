@@ -24,7 +24,7 @@ from retinue.errors import StorageError, StoreDamaged
 from retinue.node.storage import format3
 from retinue.node.storage.copies import make_way_for_copy
 from retinue.node.storage.directory import DataDirectory, OpenReport, SqliteConnection, damaged, is_blank, mapped_errors
-from retinue.node.storage.losses import Evidence
+from retinue.node.storage.losses import Evidence, needs_consent
 from retinue.node.storage.manifest import HIGHEST, LOWEST, weigh
 from retinue.node.storage.memory import MemoryStore
 from retinue.node.storage.reading import StoredRows, StoreHead, check_database, check_structure, clean_marker, read_head
@@ -99,7 +99,7 @@ class DamagedStore(MemoryStore):
             head = self.head = read_head(db, self.where)
             if head.format == format3.FORMAT or head.hard.quarantined:
                 return
-            if evidence.has_lost_commits(db, head) or evidence.needs_consent(db, head):
+            if evidence.has_lost_commits(db, head) or needs_consent(head.hard, has_lost_commits=False):
                 return
             if head.manifest is None:  # Then only the checks of an earlier release show that no row is missing.
                 check_structure(db, self.where)
@@ -139,9 +139,9 @@ class DamagedStore(MemoryStore):
             evidence = Evidence(self.directory)
         with self._reading() as db:
             head = read_head(db, self.where)
-            evidence.has_lost_commits(db, head)  # It raises if the rest cannot be used.
+            has_lost_commits = evidence.has_lost_commits(db, head)
             check_database(db, self.where, head)
-            if not evidence.needs_consent(db, head):
+            if not needs_consent(head.hard, has_lost_commits=has_lost_commits):
                 return None
             [(last,)] = db.execute("SELECT max(version) FROM entries")
         return max(head.hard.trusted, last or 0)
