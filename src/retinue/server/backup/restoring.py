@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import time
 import uuid
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext
@@ -18,6 +17,7 @@ from retinue.errors import DataDirError, DiskFull, SettingsError
 from retinue.node.storage.directory import DATABASE_NAME, DataDirectory
 from retinue.node.storage.store import Store
 from retinue.node.storage.wal import size_of, wal_of
+from retinue.plumbing.clock import wall_ms
 from retinue.server.backup.format import BackupError, Header
 from retinue.server.backup.reading import OnProgress, Reader, open_backup
 from retinue.server.backup.seeding import MAX_BASE_VERSION, STAGING_NAME, seed, staged_store
@@ -119,7 +119,7 @@ def _base_version(header: Header, now_ms: int) -> int:
 def _fill(
     store: Store, reader: Reader | Source, name: str, nodes: int, write_quorum: int, progress: OnProgress | None
 ) -> Restored:
-    now_ms, expired = time.time_ns() // 1_000_000, 0
+    now_ms, expired = wall_ms(), 0
     cluster_id = restored_cluster_id(_base_version(reader.header, now_ms), uuid.uuid4().hex)
     base = base_version(cluster_id)
 

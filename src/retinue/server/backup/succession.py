@@ -4,7 +4,6 @@ It is made as by a restore, so no version of the old cluster is assigned again. 
 the old one (`core/origin.py`), by which old members and clients recognise it.
 """
 
-import time
 import uuid
 from contextlib import closing
 from itertools import count
@@ -22,6 +21,7 @@ from retinue.node.driver.addresses import members_of
 from retinue.node.storage.damaged import DamagedStore
 from retinue.node.storage.rewriting import ReplacementStore
 from retinue.node.storage.store import Store
+from retinue.plumbing.clock import wall_ms
 from retinue.plumbing.settings import Settings
 from retinue.server.backup.incomplete_streams import made_consistent
 from retinue.server.backup.seeding import MAX_BASE_VERSION, seed
@@ -98,7 +98,7 @@ def _base_version(last: int) -> int:
     It is the time in microseconds since 1970. If this machine's clock is behind `last`, the last known version, it is
     `last` plus `CLOCK_BEHIND_MARGIN`.
     """
-    base = time.time_ns() // 1_000_000 * BASE_STEP
+    base = wall_ms() * BASE_STEP
     if base <= last:
         base = (last + CLOCK_BEHIND_MARGIN) // BASE_STEP * BASE_STEP
     if base > MAX_BASE_VERSION:

@@ -3,7 +3,6 @@
 import gzip
 import os
 import shlex
-import time
 from collections.abc import Iterator
 from contextlib import nullcontext
 from itertools import islice
@@ -22,6 +21,7 @@ from retinue.errors import DataDirError
 from retinue.node.storage.directory import COPY_NAME
 from retinue.node.storage.rows import NEWEST_FORMAT
 from retinue.node.storage.watermark import member_count
+from retinue.plumbing.clock import wall_ms
 from retinue.plumbing.files import replacing
 from retinue.server.backup.format import BackupError, Encoder
 from retinue.server.backup.reading import check
@@ -148,7 +148,7 @@ def _rewound_group(key: str, cursor: Cursor) -> RewoundGroup:
 
 
 def _encoded(report: Salvaged, node: str, rows: dict[str, Row], names: Names) -> Iterator[bytes]:
-    encoder, items, now_ms = Encoder(names), iter(rows.items()), time.time_ns() // 1_000_000
+    encoder, items, now_ms = Encoder(names), iter(rows.items()), wall_ms()
     collections = [row.collection for row in rows.values() if isinstance(row, CollectionRow)]
     yield encoder.header(
         report.cluster_id,
