@@ -18,11 +18,12 @@ from retinue.client.cluster_url import DEFAULT_PORT
 from retinue.cluster.local import folders, holders
 from retinue.cluster.local import state as cluster_state
 from retinue.cluster.local.cluster import Cluster
-from retinue.cluster.local.lookup import DEFAULT_DATA_DIR, DEFAULT_FOLLOWERS
+from retinue.cluster.local.lookup import DEFAULT_FOLLOWERS
 from retinue.cluster.local.supervisor import PER_NODE
 from retinue.errors import SettingsError
 from retinue.plumbing.parsing import cleaned, integer, path
 from retinue.plumbing.settings import (
+    DATA_PARENT,
     DEFINITIONS,
     HTTP_PORT_MAX,
     PREFIX,
@@ -185,13 +186,13 @@ def _default_directory(*, may_be_new: bool) -> Path:
     Raises `SettingsError` if that is above, and the user may mean a new cluster: the command would change the cluster,
     or the folder above is the user's home folder, which has all projects.
     """
-    directory = folders.folder_directory() or DEFAULT_DATA_DIR
+    directory = folders.folder_directory() or DATA_PARENT
     if not folders.is_above(directory) or folders.is_unused(directory):
-        return DEFAULT_DATA_DIR
+        return DATA_PARENT
     folders.check_owner(directory)
     if may_be_new or not folders.is_project(directory):
         risk = ", which this command, its options or settings in the environment could change" if may_be_new else ""
-        advice = folders.choice(directory, f"add `--data-dir {DEFAULT_DATA_DIR}`")
+        advice = folders.choice(directory, f"add `--data-dir {DATA_PARENT}`")
         raise SettingsError(f"The folder {directory.parent} has a cluster already{risk}. {advice}")
     note_folder_above(directory)
     return directory
