@@ -261,6 +261,21 @@ def test_further_damage_does_not_replace_the_only_copy_of_lost_commits(start_clu
     assert (cluster.node_dir("leader") / "damaged" / "retinue.db-wal").read_bytes() == wal
 
 
+def test_a_member_without_its_vote_keeps_the_only_copy_and_the_last_cause_through_a_restart(start_cluster):
+    cluster = start_cluster(2, write_quorum=2, failover_ms=0)
+    wal = lose_newest_commits(cluster)
+    cluster.stop()
+    cluster.launch(["leader"])
+    first = wait_for_damage(cluster, "leader", state="catching_up")
+    (cluster.node_dir("leader") / "retinue.db").unlink()
+    second = wait_for_damage(cluster, "leader", state="catching_up", found=2)
+    assert second["message"] != first["message"]
+    cluster.stop()
+    cluster.launch(["leader"])
+    assert wait_for_damage(cluster, "leader", state="catching_up")["message"] == second["message"]
+    assert (cluster.node_dir("leader") / "damaged" / "retinue.db-wal").read_bytes() == wal
+
+
 def test_the_last_copy_is_left_unchanged_by_every_start(start_cluster):
     cluster = start_cluster(0, write_quorum=0)
     fill(cluster)
