@@ -121,6 +121,11 @@ def test_a_repeated_change_claims_nothing_and_finishes_the_local_part(operate):
     assert "was not changed: run `retinue config write_quorum=1`" in message
     assert re.search(r"^ *cellar +follower ", retinue("nodes"), re.MULTILINE)
     assert json.loads(retinue("nodes", "--json"))["nodes"][1]["name"] == "follower1"
+    # The log of the restart names the label, which the new member learns only with the leader's next commit point.
+    wait_until(
+        lambda: "cellar" in str(cluster.request("follower1", "GET", "/status").json_object["members"]),
+        "the new member knows its label",
+    )
     assert "Stopped cellar." in retinue("stop", "cellar")
     cluster.stop()
     assert re.search(r"^ *cellar +none ", retinue("nodes"), re.MULTILINE)
