@@ -52,7 +52,7 @@ class _RunsDuringTransfer(KeyConflicts):
 
 @mutant("a command waits for pending writes of the keys that it reads", draw_pipelined)
 class _ConditionsOnPending(KeyConflicts):
-    def is_changing(self, key: str, now_ms: int, leadership: Leadership) -> bool:
+    def is_changing(self, key: str, earliest_ms: int, leadership: Leadership) -> bool:
         return False
 
 

@@ -57,7 +57,7 @@ class KeyConflicts:
                 return True
         return False
 
-    def is_changing(self, key: str, now_ms: int, leadership: Leadership) -> bool:
+    def is_changing(self, key: str, earliest_ms: int, leadership: Leadership) -> bool:
         """Whether the committed row of a key is about to change.
 
         That is so if the key has a pending write, or if its TTL has passed and it stays only while it `is_pinned`.
@@ -66,4 +66,4 @@ class KeyConflicts:
             return True
         # A command that read a pinned value would pin it again, so the value might never expire.
         row = self._queue.replica.read_committed(key) if leadership.commit_order.reads else None
-        return row is not None and 0 < row.expires_ms <= now_ms and is_pinned(self._queue.replica, key, row)
+        return row is not None and 0 < row.expires_ms <= earliest_ms and is_pinned(self._queue.replica, key, row)

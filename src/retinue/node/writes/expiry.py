@@ -79,10 +79,10 @@ class Expiry:
             return
         if self._in_flight and self._window < 2 * MIN_WINDOW:
             return  # With no entry in flight, the executor need not check each key for pending writes: half the cost.
-        now_ms = host.earliest_ms()
+        earliest_ms = host.earliest_ms()
         self._has_backlog = True
         while self._has_backlog and self._in_flight < self._window:
-            keys = index.take(now_ms, COMMAND_KEYS)
+            keys = index.take(earliest_ms, COMMAND_KEYS)
             self._has_backlog = len(keys) == COMMAND_KEYS
             self._in_flight += len(keys)
             key_bytes = JSON_BYTES_PER_BYTE * max(map(len, keys), default=0) + ROW_BYTES
@@ -145,12 +145,12 @@ class _DeleteExpired:
         self._on_result = on_result
 
     def run(self, state: State) -> Writes:
-        now_ms = self.ran_ms = state.earliest_ms
+        earliest_ms = self.ran_ms = state.earliest_ms
         deletes: list[tuple[str, None]] = []
         self.unexpired = []
         for key in self.keys:
             row = state.stored(key)
-            if row is not None and row.expires_ms > now_ms:
+            if row is not None and row.expires_ms > earliest_ms:
                 self.unexpired.append(key)
             elif row is not None and row.expires_ms:
                 deletes.append((key, None))
