@@ -55,13 +55,13 @@ class ClusterTime:
         """
         if self._bounds_ms is not None:
             return int(clock.now_s() * 1000 + self._bounds_ms[0])
-        return time.time_ns() // 1_000_000 if self._members < 2 or self._trusts_own_clock() else 0
+        return clock.wall_ms() if self._trusts_own_clock() else 0
 
     def latest_ms(self) -> int:
         """The latest time that it may be, in ms since 1970. It begins TTLs."""
         if self._bounds_ms is not None:
             return int(clock.now_s() * 1000 + self._bounds_ms[1])
-        return time.time_ns() // 1_000_000
+        return clock.wall_ms()
 
     def latest_ns(self) -> int:
         """The time of `latest_ms` in nanoseconds."""
