@@ -26,7 +26,10 @@ sys.stdin.read()
 
 
 def processes_of(directory):
-    """The nodes, the supervisor and the proxy, which have the directory as an argument."""
+    """The nodes, the supervisor and the proxy, which have the directory as an argument.
+
+    An exiting process loses its arguments before its ports. A test that needs the ports waits with `processes.alive`.
+    """
     found = psutil.process_iter(["cmdline"])
     return [each for each in found if {"-Pm", str(directory)} <= {*(each.info["cmdline"] or ())}]
 

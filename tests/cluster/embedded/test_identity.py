@@ -98,9 +98,10 @@ def test_the_holder_of_a_moved_directory_does_not_reach_the_one_in_its_place(dir
     with LocalCluster(directory=directory) as old:
         client = old.client(timeout_s=0.5)
         client.put("a", "old")
-        shutil.copytree(directory.rename(tmp_path / "aside"), tmp_path / "copy")
-        wait_until(lambda: not processes_of(directory), "its store has ended")
-        (tmp_path / "copy").rename(directory)
+        running = processes_of(directory)
+        directory.rename(tmp_path / "aside")
+        wait_until(lambda: not any(map(processes.alive, running)), "its store has ended")
+        shutil.copytree(tmp_path / "aside", directory)
         with LocalCluster(directory=directory) as new, LocalCluster(directory=tmp_path / "aside") as aside:
             assert new.url == old.url != aside.url
             with pytest.raises(RetinueError):
