@@ -16,6 +16,7 @@ from retinue.errors import RetinueError, SettingsError
 from retinue.plumbing import processes
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.settings import PROTECTIONS, collect
+from tests.serving import ports_in_a_row
 
 
 @pytest.fixture
@@ -143,7 +144,7 @@ def test_an_unprefixed_protection_does_not_displace_a_home(tmp_path, monkeypatch
 
 
 def start_arguments(followers=0):
-    return "start", "--follower-count", str(followers), "--port", str(free_ports(followers + 1)[0])
+    return "start", "--follower-count", str(followers), "--port", str(ports_in_a_row(followers + 1))
 
 
 @pytest.mark.main

@@ -17,9 +17,9 @@ import redis
 from retinue import LocalCluster, cli
 from retinue.errors import ClusterError
 from retinue.plumbing import processes
-from retinue.plumbing.ports import free_ports
 from tests.cluster.embedded.programs import processes_of, program
 from tests.selection import scaled
+from tests.serving import ports_in_a_row
 from tests.waiting import wait_until
 
 SEEDS = scaled(30)
@@ -170,7 +170,7 @@ class Run:
             restored.path = directory.path
             self.move(directory)
         self.directories.append(restored)
-        options = "--port", consecutive_ports(self.nodes), "--follower-count", self.nodes - 1
+        options = "--port", ports_in_a_row(self.nodes), "--follower-count", self.nodes - 1
         try:
             assert self.run_subcommand(restored, "restore", file, *options) == 0
         finally:
@@ -186,7 +186,7 @@ class Run:
         assert self.run_subcommand(directory, "put", key, value) == 4
         try:
             if self.rng.random() < 0.3 and not directory.in_flight:
-                assert self.run_subcommand(directory, "restart", "--port", consecutive_ports(self.nodes)) == 0
+                assert self.run_subcommand(directory, "restart", "--port", ports_in_a_row(self.nodes)) == 0
                 assert self.run_subcommand(directory, "put", key, value) == 0
                 directory.keys[key] = value
                 assert self.run_subcommand(directory, "stop") == 0
@@ -216,15 +216,6 @@ def content(directory):
 def kill_all(directory):
     processes.send(running := processes_of(directory.path), signal.SIGKILL)
     processes.wait(running, 10)
-
-
-def consecutive_ports(count):
-    """The first of them."""
-    while True:
-        ports = sorted(free_ports(4 * count))
-        for port in ports:
-            if {*range(port, port + count)} <= {*ports}:
-                return port
 
 
 @pytest.mark.timeout(600)

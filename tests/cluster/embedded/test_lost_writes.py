@@ -9,8 +9,8 @@ import pytest
 from retinue import LocalCluster, cli
 from retinue.cluster.local.served import MARKER
 from retinue.errors import ClusterError
-from retinue.plumbing.ports import free_ports
 from tests.cluster.embedded.programs import run_subcommand
+from tests.serving import ports_in_a_row
 from tests.system.disks.damages import accept_command_in
 from tests.waiting import wait_until
 
@@ -126,7 +126,7 @@ def test_a_backup_brings_the_writes_back_as_advised_and_the_tokens_stay(director
     with pytest.raises(ClusterError, match="restore a backup into it"):
         LocalCluster(directory=directory).start()
     run_subcommand(
-        directory, "restore", backup, "--follower-count", str(nodes - 1), "--port", str(free_ports(nodes)[0])
+        directory, "restore", backup, "--follower-count", str(nodes - 1), "--port", str(ports_in_a_row(nodes))
     )
     run_subcommand(directory, "stop")
     with LocalCluster(directory=directory) as store:
