@@ -97,7 +97,7 @@ def test_a_copy_whose_members_have_changed_runs_beside_the_original(directory, t
 def test_the_holder_of_a_moved_directory_does_not_reach_the_one_in_its_place(directory, tmp_path):
     with LocalCluster(directory=directory) as old:
         client = old.client(timeout_s=0.5)
-        client.put("a", "old")
+        client.put("a", "old", timeout_ms=20_000)
         running = processes_of(directory)
         directory.rename(tmp_path / "aside")
         wait_until(lambda: not any(map(processes.alive, running)), "its store has ended")

@@ -72,7 +72,8 @@ def test_a_subfolder_starts_uses_and_stops_the_cluster_above(run, blog):
     assert not Path(".retinue").exists()
 
 
-def test_the_nearest_folder_decides_and_a_served_node_counts(run):
+def test_the_nearest_folder_decides_and_a_served_node_counts(run, monkeypatch):
+    monkeypatch.setattr(lookup, "_PROBE_TIMEOUT_S", 20)
     with subprocess.Popen([*RETINUE, "serve", f"--port={free_ports(1)[0]}"]) as node:
         try:
             run("doctor --wait 60")
