@@ -27,11 +27,8 @@ if TYPE_CHECKING:
     from retinue.dashboard.ticks import Ticks
     from retinue.dashboard.writes import Writes
 
-SILENCE_S = 0.25
-"""After this time without a tick from the leader, the dashboard generates the ticks itself."""
-
 STREAM_TIMEOUT_S = 2.0
-"""After this time without an event, the stream is closed and the nodes are polled for the leader."""
+"""After this time without an event, the stream is opened anew, and the dashboard generates the ticks meanwhile."""
 
 DETECTION_MS = 10_000.0
 """The time within which the leader detects an action on a node. Its note of that is dropped as a duplicate."""
@@ -56,6 +53,7 @@ class Events:
         self._viewers: dict[Viewer, bool] = {}
         """All viewers, and whether each is authenticated and so may make changes."""
         self._ticked_s = 0.0
+        """When the leader's last tick arrived, or the wait for its first one began."""
         self._last_action_ms: dict[str, float] = {}
         """Timestamp of the last action on each node."""
 
@@ -99,8 +97,7 @@ class Events:
                 await self._writes.check(leader)
                 with suppress(NotSent, ResponseLost, TimeoutError):
                     await self._follow(leader)
-                if self._hello is None:  # The leader has sent none, and a page cannot start without one.
-                    self._send_hello()
+                self._greet_without_leader()
                 self._nodes.poll_soon()
             await asyncio.sleep(TICK_S)
 
@@ -118,12 +115,13 @@ class Events:
         try:
             response = await stream.send(request)
             if not response.is_stream and response.json_object.get("type") != NotLeader.problem_type():
-                await self._continue_without_events()
+                self._greet_without_leader()  # It has too many viewers, or requires a token.
+                await asyncio.sleep(STREAM_TIMEOUT_S)
             while response.is_stream and self.watched and self._nodes.leader is leader:
                 await self._writes.check(leader)  # The first check does nothing if the leader was still recovering.
                 async with asyncio.timeout(STREAM_TIMEOUT_S):
                     chunk = await stream.read()
-                if not chunk:
+                if not chunk or self._nodes.leader is not leader:
                     return
                 for fields in parser.feed(chunk):
                     if fields.get(b"event") != b"error":
@@ -131,12 +129,11 @@ class Events:
         finally:
             stream.close()
 
-    async def _continue_without_events(self) -> None:
-        """Continue without events from the leader: it has too many viewers, or requires a token."""
+    def _greet_without_leader(self) -> None:
+        """Send a hello event if no leader has sent one, because a page cannot start without it."""
         if self._hello is None:
             self._hello = self._hello_event()
             self._send_hello()
-        await asyncio.sleep(STREAM_TIMEOUT_S)
 
     def _on_event(self, event: LiveEvent) -> None:
         """Handle one event from the leader."""
@@ -151,19 +148,24 @@ class Events:
             self._ticked_s = asyncio.get_running_loop().time()
         elif isinstance(event, WriteEvent) and event.outcome == "committed":
             self._writes.record_acknowledged(event.key, event.v)
-        elif isinstance(event, NoteEvent) and self._is_duplicate(event):
-            return
+        elif isinstance(event, NoteEvent):
+            self._nodes.poll_soon()
+            if self._is_duplicate(event):
+                return
         self._publish(event)
 
     def _is_duplicate(self, note: NoteEvent) -> bool:
-        """Whether the leader's note only repeats an action of the dashboard, as in "follower1 down"."""
+        """Whether the leader's note only repeats an action of the dashboard, as in "follower1 up"."""
         return note.t < self._last_action_ms.get(note.text.partition(" ")[0], 0) + DETECTION_MS
 
     async def _fill_gaps(self) -> None:
+        awaited = None
         while True:
-            silent = asyncio.get_running_loop().time() > self._ticked_s + SILENCE_S
-            has_hello = self._hello is not None or self._nodes.leader is None
-            if self.watched and silent and has_hello and (tick := self._ticks.without_leader()) is not None:
+            now_s, leader = asyncio.get_running_loop().time(), self._nodes.leader
+            if leader is not awaited or not self.watched:
+                awaited, self._ticked_s = leader, now_s
+            is_late = self._hello is not None and now_s > self._ticked_s + STREAM_TIMEOUT_S
+            if self.watched and (leader is None or is_late) and (tick := self._ticks.generated()) is not None:
                 self._publish(tick)
             await asyncio.sleep(TICK_S)
 

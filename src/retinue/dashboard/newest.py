@@ -1,6 +1,6 @@
-"""The rule that decides which node has the newest data, and how another node's copy of a key relates to it.
+"""The rules that decide who leads, which node has the newest data, and how another node's copy of a key relates to it.
 
-It compares logs, and not the versions of one key: a key that was deleted has no version, and a write that was never
+They compare logs, and not the versions of one key: a key that was deleted has no version, and a write that was never
 saved may have the highest. docs/internals/protocol.md has the terms.
 """
 
@@ -14,6 +14,18 @@ Report = Mapping[str, Any]
 """What a node reports of itself: its `GET /status`, alone or with the fields of its `GET /replicas` added."""
 
 Standing = Literal["current", "old", "ahead", "never_saved", "diverged"]
+
+
+def leader_of(statuses: Sequence[Report]) -> str | None:
+    """The name of the leader, by the `GET /status` of the nodes that respond.
+
+    A node that claims to lead is deposed if another has promised a later epoch. A leader that does not respond itself
+    is named by the nodes of its epoch that are in contact with it.
+    """
+    latest = max((status["epoch"] for status in statuses), default=0)
+    named = {status["summary"]["leader"] for status in statuses if status["epoch"] == latest}
+    silent = named - {status["node"] for status in statuses} - {None}
+    return next((status["node"] for status in statuses if _leads(status, statuses)), min(silent, default=None))
 
 
 def newest_of(reports: Sequence[Report]) -> Report | None:

@@ -11,14 +11,15 @@ from retinue.client.pool import Pools
 from retinue.client.trust import Trust
 from retinue.cluster.local.cluster import Cluster
 from retinue.cluster.local.network import NetworkRecord
-from retinue.dashboard.newest import newest_of
+from retinue.dashboard.newest import leader_of, newest_of
 from retinue.errors import ClusterError, RetinueError, SettingsError
 from retinue.server.feed.events import State
 
 POLL_S, IDLE_POLL_S = 0.5, 3.0
 """Poll interval while the page is open, and while it is not."""
 
-POLL_TIMEOUT_S = 1.0
+POLL_TIMEOUT_S = 3.0
+"""A node counts as silent after this time. A healthy one may need more than a second on a busy machine."""
 
 
 @dataclass(eq=False)
@@ -36,17 +37,17 @@ class PolledNode:
     pid: int | None = None
     """The process id. Like `paused`, it is known only for local nodes."""
     paused: bool = False
+    responded_pid: int | None = None
+    """The process that has last responded. While `pid` is another, the node is starting."""
     wake: asyncio.Event = field(default_factory=asyncio.Event)
     """Set to poll the node without waiting for the interval."""
 
-    @property
-    def leads(self) -> bool:
-        """Whether the node reports that it is the leader."""
-        return self.status.get("role") == "leader"
-
 
 class PolledNodes:
-    """All nodes of a cluster. `watch` polls them periodically, `poll` once."""
+    """All nodes of a cluster. `watch` polls them periodically, `poll` once.
+
+    Every view of the page takes the leader and the nodes' states from here.
+    """
 
     def __init__(self, pools: Pools, urls: Mapping[str, str], cluster: Cluster | None = None) -> None:
         self.are_local = cluster is not None
@@ -60,10 +61,23 @@ class PolledNodes:
         return iter(self._nodes)
 
     @property
+    def leader_name(self) -> str | None:
+        """The name of the leader, which need not be among the polled nodes."""
+        name = leader_of([node.status for node in self if node.status])
+        is_stopped = any(node.name == name and self._stopped_state(node) for node in self)
+        return None if is_stopped else name  # The followers need a moment to notice that.
+
+    @property
     def leader(self) -> PolledNode | None:
-        """The leader. A partitioned old leader may still claim the role, so the highest epoch wins."""
-        leading = [node for node in self if node.leads]
-        return max(leading, key=lambda node: int(node.status["epoch"]), default=None)
+        """The leader, if it is among the polled nodes."""
+        name = self.leader_name
+        return next((node for node in self if node.name == name), None)
+
+    @property
+    def nobody_leads(self) -> bool:
+        """Whether it is known that there is no leader. It is not if all nodes are silent for no known reason."""
+        is_known = any(node.status for node in self) or all(self._stopped_state(node) for node in self)
+        return is_known and self.leader_name is None
 
     @property
     def newest(self) -> PolledNode | None:
@@ -78,21 +92,34 @@ class PolledNodes:
         return next((str(reason) for reason in reasons if reason), None)
 
     def state(self, node: PolledNode) -> State:
-        """The state of a node, as far as it is known without the leader."""
-        if self._cluster is not None and node.pid is None:
-            return "down"
-        if node.paused:
-            return "paused"
-        if not node.status and not node.refusal:
-            return "down" if self._cluster is None else "starting"
+        """The state of a node, from its process, its own status, and whether the leader reaches it."""
+        if stopped := self._stopped_state(node):
+            return stopped
         if node.status.get("quarantined"):
             return "quarantined"
-        others = len(self._nodes) - 1
-        if not others or len(node.config.get("cut", ())) < others:
-            return "up"
+        if self._is_cut_off(node):
+            return "cut"
+        responds = bool(node.status or node.refusal)
+        if not responds and node.pid != node.responded_pid:
+            return "starting"
+        leader = self.leader
+        followers = [] if leader is None or self._is_cut_off(leader) else leader.status.get("followers", [])
+        is_reached = next((each["state"] != "unreachable" for each in followers if each["name"] == node.name), responds)
+        return "up" if is_reached else "unreachable"
+
+    def _stopped_state(self, node: PolledNode) -> State | None:
+        """The state of a node whose process is known not to run."""
+        if self.are_local and node.pid is None:
+            return "down"
+        return "paused" if node.paused else None
+
+    def _is_cut_off(self, node: PolledNode) -> bool:
+        others = len(node.status.get("members", ())) - 1
+        if others < 1 or len(node.config["cut"]) < others:
+            return False
         # A node also has no link left if all other nodes are isolated, but then healing it would not help.
         network = NetworkRecord() if self._cluster is None else self._cluster.network
-        return "up" if network.partitions and not network.is_isolated(node.name) else "cut"
+        return not network.partitions or network.is_isolated(node.name)
 
     async def watch(self, watched: Callable[[], bool]) -> None:
         """Poll all nodes until cancelled; an unresponsive node does not delay the others."""
@@ -157,6 +184,6 @@ class PolledNodes:
         except RetinueError as error:
             node.status, node.config, node.refusal = {}, {}, error.detail
         else:
-            node.status, node.config, node.refusal = status, config, ""
+            node.status, node.config, node.refusal, node.responded_pid = status, config, "", node.pid
             if self._cluster is None and status.get("cluster_id"):
                 node.name = str(status["node"])

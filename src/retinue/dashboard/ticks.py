@@ -11,16 +11,14 @@ import msgspec
 from msgspec import UNSET
 
 from retinue.server.feed.canvas import PAINTED
-from retinue.server.feed.events import CELLS, Latencies, NodeState, Rules, Tally, TickEvent
+from retinue.server.feed.events import CELLS, Latencies, NodeState, Rules, Tally, TickEvent, trouble_of_leader
 
 if TYPE_CHECKING:
     from collections.abc import Container
 
     from retinue.dashboard.load import LoadGenerator
-    from retinue.dashboard.nodes import PolledNode, PolledNodes
+    from retinue.dashboard.nodes import PolledNodes
     from retinue.dashboard.writes import Writes
-
-NO_KEYS = "0" * (CELLS // 4)
 
 
 def now_ms() -> float:
@@ -29,23 +27,24 @@ def now_ms() -> float:
 
 
 class Ticks:
-    """Completes the ticks of successive leaders, and generates ticks while there is none."""
+    """Completes the ticks of successive leaders, and generates ticks while none arrive."""
 
     def __init__(self, nodes: PolledNodes, writes: Writes, load: LoadGenerator) -> None:
         self._nodes = nodes
         self._writes = writes
         self._load = load
         self._last: TickEvent | None = None
+        self._config: Rules | None = None
+        """The rules that a node has last reported."""
         self._counted = Counter[str]()
         self._before = Counter[str]()
 
     def completed(self, tick: TickEvent) -> TickEvent:
         """Add the dashboard's own data to a tick from the leader."""
         self._count(tick)
-        self._last = tick
-        polled = {node.name: node for node in self._nodes}
-        nodes = [self._node(polled[seen.name], seen) if seen.name in polled else seen for seen in tick.nodes]
-        return self._merged(tick, nodes)
+        self._last, self._config = tick, tick.config
+        nodes = self._states(tick.nodes)
+        return self._merged(msgspec.structs.replace(tick, nodes=nodes, trouble=trouble_of_leader(nodes, tick.config)))
 
     def _count(self, tick: TickEvent) -> None:
         """Add the write outcomes since the previous tick to the dashboard's totals.
@@ -57,52 +56,44 @@ class Ticks:
         self._counted += now - self._before if continues else now
         self._before = now
 
-    def without_leader(self) -> TickEvent | None:
-        """Repeat the last tick with the current time and node states. `None` until a node has responded."""
-        last = self._last or self._first()
-        if last is None:
+    def generated(self) -> TickEvent | None:
+        """A tick with only what the polls tell, and so without keys. `None` until a node has responded."""
+        polled, last = self._nodes, self._last
+        if (newest := polled.newest) is not None:
+            self._config = msgspec.convert(newest.config, Rules)
+        if self._config is None:
             return None
-        repeated = msgspec.structs.replace(last, t=now_ms(), took=Latencies(0, []))
-        polled = {node.name: self._node(node, None) for node in self._nodes}
-        return self._merged(repeated, [polled.get(node.name, node) for node in last.nodes] or list(polled.values()))
-
-    def _first(self) -> TickEvent | None:
-        """The tick to show before any leader has sent one: the config, and no keys."""
-        config = next((node.config for node in self._nodes if node.config), None)
-        if config is None:
-            return None
-        return TickEvent(
+        members = polled if last is None else last.nodes
+        tick = TickEvent(
             t=now_ms(),
-            leader=next(iter(self._nodes)).name,
-            epoch=0,
-            config=msgspec.convert(config, Rules),
-            nodes=[],
+            leader=polled.leader_name,
+            epoch=0 if last is None else last.epoch,
+            config=self._config,
+            nodes=self._states([NodeState(member.name, "unknown", False) for member in members]),
             tally=Tally(),
             took=Latencies(0, []),
-            since=now_ms(),
-            keys="0" * CELLS,
-            holds={node.name: NO_KEYS for node in self._nodes},
-            pending=NO_KEYS,
+            trouble="no_leader" if polled.nobody_leads else "no_events",
         )
+        return self._merged(tick)
 
-    def _merged(self, tick: TickEvent, nodes: list[NodeState]) -> TickEvent:
+    def _merged(self, tick: TickEvent) -> TickEvent:
         writes = self._writes
         own = Counter(refused=writes.refused, unknown=writes.unknown, lost=writes.lost)
         return msgspec.structs.replace(
             tick,
-            nodes=nodes,
             tally=Tally(**(self._counted + own)),
             lost=_bits(writes.lost_keys) if writes.lost_keys else UNSET,
             load=self._load.rate,
         )
 
-    def _node(self, node: PolledNode, seen: NodeState | None) -> NodeState:
-        """A node's state as the dashboard sees it; if that is "up", as the leader sees it (`seen`)."""
-        state = self._nodes.state(node)
-        if state == "up" and seen is not None:
-            # If it responds to the dashboard but not to the leader, its link is not up yet.
-            state = seen.state if seen.state in ("up", "cut", "quarantined") else "starting"
-        return NodeState(node.name, state, state == "up" and seen is not None and seen.counts, node.pid)
+    def _states(self, members: list[NodeState]) -> list[NodeState]:
+        """These members, with the polled state of those that the dashboard has an address for."""
+        states = {member.name: member for member in members}
+        for node in self._nodes:
+            if node.name in states:
+                state = self._nodes.state(node)
+                states[node.name] = NodeState(node.name, state, state == "up" and states[node.name].counts, node.pid)
+        return list(states.values())
 
 
 def _bits(keys: Container[str]) -> str:

@@ -153,11 +153,11 @@ def test_a_tick_shows_the_data_and_who_has_it(slow: Cluster) -> None:
         delays(leader, write_quorum=1)
         assert viewer.next(NoteEvent).text == "quorum 1"
         delays(leader, cut=["follower2"])
-        assert viewer.next(NoteEvent).text == "follower2 cut"
+        assert viewer.next(NoteEvent).text == "follower2 unreachable"
         paint(leader, "canvas/1,0", 0, "")
         tick = viewer.next(TickEvent, lambda tick: tick.keys.startswith("302"))
         assert tick.holds["follower2"] == "b" + "f" * 31
-        assert [node.state for node in tick.nodes] == ["up", "up", "cut"]
+        assert [node.state for node in tick.nodes] == ["up", "up", "unreachable"]
 
 
 def test_without_a_canvas_the_keys_written_last_are_shown(own_cluster: Cluster) -> None:

@@ -119,7 +119,7 @@ def test_the_configured_leader_leads_again_after_a_start(start_cluster: StartClu
 def test_a_cluster_without_enough_nodes_reports_the_missing_ones(start_cluster: StartCluster) -> None:
     cluster = start_cluster(followers=2, write_quorum=2)
     cluster.kill("leader")
-    why = "3 of the 3 nodes must take part in an election, and 2 are here. Start leader."
+    why = "3 of the 3 nodes must take part in an election, and 2 are here. Start or reconnect leader."
     wait_until(lambda: why in (status(cluster, "follower1")["no_leader"] or ""), "follower1 reports why", 30)
     assert why in cluster.request("follower1", "GET", "/health").json_object["no_leader"]
     assert b'retinue_member_missing{member="leader"} 1' in cluster.request("follower1", "GET", "/metrics").body

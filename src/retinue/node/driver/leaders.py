@@ -133,7 +133,7 @@ class Leaders:
         if (absent := election.absent) and is_alone:
             parts.append(f"Start {names(absent, 'or')}, or if they are running, check this node's network.")
         elif absent:
-            parts.append(f"Start {names(absent, 'or')}.")
+            parts.append(f"Start or reconnect {names(absent, 'or')}.")
         if silent := [name for name in election.links if name not in responses]:
             parts.append(f"No response comes from {names(silent)}, over a link that is open.")
         if learners:

@@ -116,10 +116,17 @@ class Canvas:
             [str(shade_at(keys[i], row.version, row)) if row and not row.deleted else "0" for i, row in rows]
         )
 
-    def held(self, follower: str) -> str:
-        """Bitmap of the keys whose newest version the follower has."""
-        holds = self._leadership.progress[follower].holds
-        return _packed(["1" if row is None or holds(row.version) else "0" for row in self._rows])
+    def acknowledged(self) -> dict[str, str]:
+        """For each follower, a bitmap of the keys whose newest version it has acknowledged.
+
+        A follower that has never reported to this leader may have any data, and so may one with another history. Those
+        are left out.
+        """
+        return {
+            name: _packed(["1" if row is None or follower.holds(row.version) else "0" for row in self._rows])
+            for name, follower in self._leadership.progress.items()
+            if follower.has_reported and not follower.diverged
+        }
 
     def pending(self) -> str:
         """Bitmap of the keys whose newest version is not committed."""

@@ -22,7 +22,8 @@ Duration = Annotated[float, Meta(ge=0)]
 Bits = Annotated[str, Meta(pattern=f"^[0-9a-f]{{{CELLS // 4}}}$", description="One bit per key, highest bit first.")]
 Shades = Annotated[str, Meta(pattern=f"^[0-3]{{{CELLS}}}$", description="One digit per key.")]
 Ability = Literal["config", "write", "processes", "load", "promote", "practice"]
-State = Literal["up", "paused", "cut", "down", "starting", "quarantined"]
+State = Literal["up", "quarantined", "unreachable", "paused", "cut", "down", "starting", "unknown"]
+Trouble = Literal["too_few_followers", "no_leader", "no_events"]
 
 
 class MemberAddress(msgspec.Struct):
@@ -61,7 +62,10 @@ class Rules(msgspec.Struct):
 
 
 class NodeState(msgspec.Struct):
-    """A node as the leader sees it. `paused` means unresponsive; `counts` means that it can acknowledge writes."""
+    """A node's state, and whether it `counts`, which means that it can acknowledge writes.
+
+    A leader knows only whether a node is `up`, `quarantined` or `unreachable`. The dashboard may know why.
+    """
 
     name: str
     state: State
@@ -89,22 +93,27 @@ class Latencies(msgspec.Struct):
 class TickEvent(msgspec.Struct, tag_field="event", tag="tick"):
     """The state of the whole cluster at time `t`.
 
+    * `trouble`: why no write can be saved, or `no_events` if the dashboard gets no events from the leader.
     * `took`: latencies since the previous tick, if that was sent after `since`.
-    * `holds`: for each follower, the keys whose newest version it has.
+    * `holds`: for each follower, the keys whose newest version it has acknowledged. A follower is left out if this
+      leader knows nothing of its data.
     * `pending`: the keys whose newest version is not committed.
+
+    Only a leader knows `since`, `keys`, `holds` and `pending`, so the dashboard's own ticks lack them.
     """
 
     t: float
-    leader: str
+    leader: str | None
     epoch: Count
     config: Rules
     nodes: list[NodeState]
     tally: Tally
     took: Latencies
-    since: float
-    keys: Shades
-    holds: dict[str, Bits]
-    pending: Bits
+    trouble: Trouble | None = None
+    since: float | UnsetType = UNSET
+    keys: Shades | UnsetType = UNSET
+    holds: dict[str, Bits] | UnsetType = UNSET
+    pending: Bits | UnsetType = UNSET
     lost: Bits | UnsetType = UNSET
     load: Duration | None = None
 
@@ -143,3 +152,8 @@ class NoteEvent(msgspec.Struct, tag_field="event", tag="note"):
 
 
 LiveEvent = HelloEvent | TickEvent | WriteEvent | NoteEvent
+
+
+def trouble_of_leader(nodes: list[NodeState], config: Rules) -> Trouble | None:
+    """The `trouble` of a leader's tick with these nodes."""
+    return "too_few_followers" if sum(node.counts for node in nodes) < config.write_quorum else None

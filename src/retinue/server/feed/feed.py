@@ -32,8 +32,8 @@ from retinue.server.feed.events import (
     NodeState,
     NoteEvent,
     Rules,
-    State,
     TickEvent,
+    trouble_of_leader,
 )
 from retinue.server.feed.traces import Traces, wall_ms
 
@@ -239,9 +239,10 @@ class Reporter:
             nodes=self._nodes,
             tally=self._traces.tally,
             took=took,
+            trouble=trouble_of_leader(self._nodes, self._rules),
             since=self._since,
             keys=canvas.shades,
-            holds={node.name: canvas.held(node.name) for node in self._nodes if node.name in leadership.progress},
+            holds=canvas.acknowledged(),
             pending=canvas.pending(),
         )
 
@@ -256,17 +257,9 @@ class Reporter:
         follower = self._cluster.follower(name)
         if follower is None:
             return NodeState(name, "up", False, os.getpid())
-        cut = self._driver.network.cut(name)
-        state: State = "up"
-        if cut:
-            state = "cut"
-        elif follower.quarantined:
-            state = "quarantined"
-        elif not follower.linked:
-            state = "down"
-        elif not follower.responds:
-            state = "paused"
-        return NodeState(name, state, follower.counts and not cut)
+        if self._driver.network.cut(name):
+            return NodeState(name, "unreachable", False)
+        return NodeState(name, follower.state, follower.counts)
 
     def _slowest_now(self) -> float:
         conditions = self._driver.network.conditions

@@ -12,7 +12,7 @@ export const config = (body) => ["PATCH", "/config", body];
 export const load = (writes_per_second) => ["PUT", "/load", { writes_per_second }];
 export const node = (name, act, body) => ["POST", `/nodes/${name}/${act}`, body];
 
-const isHome = (tick) => tick.leader === tick.nodes[0].name;
+const isHome = (tick) => !tick.isStale && tick.leader === tick.nodes[0].name;
 const isWhole = (tick) => isHome(tick) && tick.nodes.every((one) => one.counts || one.name === tick.leader);
 
 /** Bring all nodes back, those with another past without their data. */
@@ -83,7 +83,7 @@ export async function whyNobodyLeads(cluster) {
 export async function nextLeader(cluster, before) {
   await cluster.expect((tick) => tick.epoch > before.epoch, "No leader was elected");
   if (await cluster.until((tick) => tick.tally.lost > before.tally.lost, SEEN_MS)) throw new StoryStopped("A saved write is lost.");
-  return cluster.tick.leader;
+  return cluster.tick.seat;
 }
 
 /** Start the nodes that are dead. Returns the names of those that the cluster keeps out. */

@@ -10,14 +10,16 @@ import { Nodes } from "./nodes.js";
 import { Painting } from "./painting.js";
 import { Player } from "./player.js";
 import { Quorums } from "./quorums.js";
-import { Requests } from "./requests.js";
+import { Requests, hasFailed } from "./requests.js";
 import { Rules } from "./rules.js";
 import { Simulation } from "./simulation.js";
 import { showRealSource, showSimulatedSource, whyNoEvents, whyNoPractice } from "./source.js";
+import { toast } from "./toast.js";
 import { takeToken } from "./token.js";
 import { View } from "./view.js";
 
 const $ = (id) => document.getElementById(id);
+const SILENT_MS = 4000; // a dashboard sends a tick of its own after half as long
 const still = matchMedia("(prefers-reduced-motion: reduce)");
 
 class App {
@@ -44,9 +46,14 @@ class App {
     return this.requests.send(method, path, body);
   }
 
-  /** The request of a control, which is sent only while controls with this ability are allowed. */
-  control(ability, method, path, body) {
-    if (this.allowed.includes(ability)) this.send(method, path, body);
+  /** The request of a control, which is sent only while controls with this ability are allowed. The page shows its effect, or why it has none. */
+  async control(ability, method, path, body) {
+    if (!this.allowed.includes(ability)) return toast(this.rules.whyLocked);
+    const { source } = this;
+    toast("");
+    this.moment.play();
+    const answer = await this.send(method, path, body);
+    if (hasFailed(answer) && source === this.source) toast(answer.body.detail);
   }
 
   allow(abilities) {
@@ -77,6 +84,11 @@ class App {
     return cluster ? this.#use(cluster) : this.#simulate([`The practice nodes did not start. ${problem}`]);
   }
 
+  /** Show the practice cluster again that this tab had before a reload. */
+  resume(path) {
+    return this.#use(new LiveCluster(path));
+  }
+
   #simulate(reason) {
     showSimulatedSource(reason);
     return this.#use(new Simulation());
@@ -101,6 +113,7 @@ class App {
   frame(wall) {
     requestAnimationFrame((next) => this.frame(next));
     if (!this.history.last || !this.nodes.rows.length) return;
+    if (wall > this.heardAt + SILENT_MS) this.history.loseTrack();
     this.moment.run(wall);
     this.latencies.follow(this.history, this.tick);
     this.view.draw(wall);
@@ -118,6 +131,8 @@ class App {
     else if (name === "gone") showRealSource(`connection lost, trying again${this.source.refusal ? `: ${this.source.refusal.body.detail}` : ""}`);
     else if (name === "ended") this.#end(data.detail);
     else this.history.add(name, data);
+    if ((name === "gone" || name === "ended") && this.history.last) this.history.loseTrack();
+    if (name === "tick") this.heardAt = performance.now();
     if (name === "tick") this.moment.heard(data);
     if (name === "tick") this.quorums.add(data);
   }
@@ -134,6 +149,7 @@ class App {
       this.view.scene = null;
     }
     this.hello = hello;
+    this.history.isPainted = !this.showsOwn;
     if (hello.behind) this.moment.behind = hello.behind;
     this.nodes.members(hello.members.length - 1);
     this.rules.members(hello.members.length - 1);

@@ -1,12 +1,13 @@
 // What each node holds, and the copies on their way to it.
 
 import { isOld } from "./history.js";
-import { ink, line } from "./ink.js";
+import { ink, line, say } from "./ink.js";
 import { CELLS, COLUMNS, ROWS, has } from "./pictures.js";
 
 /** The data of one node. `cursor`: the square that the keyboard has chosen. */
 export function drawPicture(sheet, shades, tick, { leads = false, pending = null, cursor = -1, pale = false } = {}) {
   const pen = sheet.clear();
+  if (!shades) return unknown(pen, sheet);
   const size = Math.min(sheet.width / COLUMNS, sheet.height / ROWS);
   const side = size - (size > 9 ? 1 : 0.6);
   pen.globalAlpha = pale ? 0.45 : 1;
@@ -24,6 +25,12 @@ export function drawPicture(sheet, shades, tick, { leads = false, pending = null
   pen.strokeStyle = ink.you;
   pen.lineWidth = 3;
   pen.strokeRect((cursor % COLUMNS) * size, Math.floor(cursor / COLUMNS) * size, side, side);
+}
+
+/** An empty frame, for data that the page does not know. */
+function unknown(pen, { width, height, rem }) {
+  line(pen, [[1, 1], [width - 1, 1], [width - 1, height - 1], [1, height - 1], [1, 1]], ink.quiet, 1, [3, 3]);
+  say(pen, "?", width / 2, height / 2, { size: 1.2 * rem, colour: ink.quiet, align: "center" });
 }
 
 /** Half a square: the shape tells it without the colour. */
@@ -58,18 +65,18 @@ function lost(pen, x, y, side) {
 }
 
 /** Copies fly out as squares in the shade that they carry, and acknowledgements come back as rings. */
-export function drawLinks(sheet, { followers, write, tau, flying, now, row, still, died }) {
+export function drawLinks(sheet, { followers, write, tau, flying, now, row, still, died, tick }) {
   const pen = sheet.clear();
   const { width, height, rem } = sheet;
   const from = { x: 0.4 * rem, y: height * 0.56 };
   const bend = [width * 0.55, width * 0.35];
   followers.forEach((follower, i) => {
     const to = { x: width - 0.5 * rem, y: (i + 0.5) * row };
-    const up = follower.state === "up";
+    const up = follower.state === "up" && !tick.isStale;
     pen.beginPath();
     pen.moveTo(from.x, from.y);
     pen.bezierCurveTo(bend[0], from.y, bend[1], to.y, to.x, to.y);
-    pen.strokeStyle = up ? ink.line : ink.red;
+    pen.strokeStyle = up || tick.isStale ? ink.line : ink.red;
     pen.lineWidth = up ? 2 : 1.5;
     pen.setLineDash(up ? [] : [3, 5]);
     pen.stroke();

@@ -5,7 +5,7 @@ import { rows } from "./history.js";
 import { element, rich, write } from "./rich.js";
 import { ScriptedCluster, StoryStopped, sleep } from "./script.js";
 import { FIRST_RULES, STORIES } from "./stories.js";
-import { NUMBER, ORDINAL, capital, spoken, troubleOf } from "./words.js";
+import { NUMBER, ORDINAL, capital, spoken } from "./words.js";
 
 const $ = (id) => document.getElementById(id);
 const ENOUGH = 300; // writes until the median is told: it then scatters by some 10 ms
@@ -30,6 +30,7 @@ export class Guide {
   #starting = Promise.resolve(); // resolves when the last cluster that was requested has started
   #asks = false; // the buttons are the choices of a question
   #describes = false; // the text is the rule in force
+  #byKeyboard = false; // the last button was pressed with a key, so the next one gets the focus
   #turn = null; // which opening is the last one: an earlier one that still waits gives up
 
   constructor(app) {
@@ -64,23 +65,25 @@ export class Guide {
     if (this.hasBegun) return;
     if (hash === "#cluster" && !this.buttons[OWN].hidden) return this.begin(OWN);
     if (story === FREE && this.app.whySimulated) return this.begin(FREE);
+    if (story === FREE && sessionStorage.freePlay) return this.begin(FREE, sessionStorage.freePlay);
     this.#mark(story);
     this.#say(WELCOME, [["Begin", () => this.begin(story), true]]);
   }
 
-  /** Begin a story or free play on a new cluster, or show the user's cluster. */
-  async begin(story) {
+  /** Begin a story or free play on a new cluster, or show the user's cluster. With a `path`, go on with that cluster. */
+  async begin(story, path) {
     const turn = this.#leave();
     const { app } = this;
     app.data.close();
     this.#mark(story);
-    this.#say(story === OWN || app.whySimulated ? [] : rich`Six practice nodes are starting.`, []);
+    this.#say(story === OWN || path || app.whySimulated ? [] : rich`Six practice nodes are starting.`, []);
     // One at a time, because the dashboard keeps only the practice cluster that it has started last.
     this.#starting = this.#starting.then(() => {
-      if (turn === this.#turn) return story === OWN ? app.showOwn() : app.practise();
+      if (turn === this.#turn) return story === OWN ? app.showOwn() : path ? app.resume(path) : app.practise();
     });
     await this.#starting;
     if (turn !== this.#turn) return;
+    sessionStorage.freePlay = (story === FREE && app.source.path) || "";
     if (story === OWN) {
       this.#describes = true;
       return app.hello.members.length > 1 ? app.data.openSummary() : app.data.open();
@@ -89,6 +92,7 @@ export class Guide {
     this.#running = story;
     this.#cluster = new ScriptedCluster(app);
     await this.#act(async (cluster) => {
+      if (path) return;
       await cluster.expect((tick) => tick?.nodes.some((one) => one.counts), "The nodes did not report");
       await cluster.all(prepare);
     }, () => {
@@ -127,7 +131,9 @@ export class Guide {
     if (this.#reveal && latencies.since === this.#reveal.since && latencies.total >= ENOUGH) this.#tell();
     if (!this.#measuring || tick.t <= this.#measuring.from) return; // the pile is still that of the old rules
     const { now, guess, button, conditions } = this.#measuring;
-    if (conditionsOf(tick) !== conditions) return this.stop("The cluster's rules or nodes changed during the measurement.");
+    if (tick.trouble === "no_events") return;
+    if (JSON.stringify(tick.config) !== conditions.rules) return this.stop("The cluster's rules changed during the measurement.");
+    if (counting(tick) !== conditions.nodes) return this.stop("Other followers answer than when the measurement began. A very busy machine can cause that.");
     button.textContent = `Measuring, ${Math.round(100 * Math.min(1, latencies.total / ENOUGH))} %`;
     if (latencies.total < ENOUGH) return;
     this.#measuring = null;
@@ -216,7 +222,7 @@ export class Guide {
       const isReady = (tick) => tick.config.write_quorum === k && tick.nodes.filter((one) => one.counts).length === links;
       await cluster.expect(isReady, `The cluster did not reach a quorum of ${k} with ${links} followers`);
       return cluster.tick;
-    }, (tick) => Object.assign(measuring, { from: tick.t, conditions: conditionsOf(tick) }));
+    }, (tick) => Object.assign(measuring, { from: tick.t, conditions: { rules: JSON.stringify(tick.config), nodes: counting(tick) } }));
     await new Promise(() => {}); // the button stays as it is until the answer takes its place
   }
 
@@ -263,12 +269,21 @@ export class Guide {
     this.#update(pieces, true);
     $("guide-acts").replaceChildren(...acts.map(([title, act, first]) => {
       const button = element("button", { type: "button", className: first ? "first" : "" }, title);
-      button.addEventListener("click", () => {
+      button.addEventListener("click", async (event) => {
+        this.#byKeyboard = event.detail === 0 && document.activeElement === button;
         this.app.moment.play();
-        busy(button, () => act(button));
+        await busy(button, () => act(button));
+        this.#keepFocus(button);
       });
       return button;
     }));
+    this.#keepFocus();
+  }
+
+  /** A button that is disabled or replaced drops the focus. */
+  #keepFocus(button) {
+    if (!this.#byKeyboard || document.activeElement !== document.body) return;
+    (button?.isConnected ? button : ($("guide-acts").querySelector(".first") ?? $("guide-acts").firstChild))?.focus({ preventScroll: true });
   }
 
   #update(pieces, aloud = false) {
@@ -280,8 +295,7 @@ export class Guide {
   }
 }
 
-/** What a measurement depends on. */
-const conditionsOf = (tick) => JSON.stringify([tick.config, tick.nodes.map((one) => one.counts)]);
+const counting = (tick) => tick.nodes.map((one) => one.counts).join();
 
 /** A real cluster takes its time: the button says so. */
 async function busy(button, work) {
@@ -301,9 +315,10 @@ async function busy(button, work) {
 /** The rule in force, in words. */
 function ruleOf(tick, latencies, can) {
   const k = tick.config.write_quorum;
-  const trouble = troubleOf(tick, latencies);
-  if (trouble === "nobody leads") return rich`Nobody leads, so nothing can be saved. Bring a node back${can.includes("promote") ? ", or force a follower to lead, which can lose saved writes" : ""}.`;
-  if (trouble) return rich`${capital(NUMBER[latencies.links])} can answer and ${NUMBER[k]} are needed: every write is refused.`;
+  const { trouble } = tick;
+  if (trouble === "no_events") return rich`*This picture is out of date.* The page gets no news from ${tick.leader ? `the leader${tick.leader === "leader" ? "" : `, ${spoken(tick.leader)}`}` : "the cluster"}.`;
+  if (trouble === "no_leader") return rich`Nobody leads, so nothing can be saved. Bring a node back${can.includes("promote") ? ", or force a follower to lead, which can lose saved writes" : ""}.`;
+  if (trouble) return rich`${capital(NUMBER[latencies.links])} can answer and ${NUMBER[k]} ${k === 1 ? "is" : "are"} needed: every write is refused.`;
   const all = k === tick.nodes.length - 1;
   const rule = !k ? "no follower" : all ? "all followers" : k === latencies.links ? `all ${NUMBER[k]} that are left` : `the ${ORDINAL[k]} of ${NUMBER[latencies.links]}`;
   const gone = rows(tick).filter((one) => !one.counts).map((one) => spoken(one.name));

@@ -3,7 +3,7 @@
 // A tick is a whole picture of the cluster: to show a moment is to find its tick, and nothing is replayed. Between ticks
 // only the followed writes move, and each of them carries its own times.
 
-import { CELLS, has } from "./pictures.js";
+import { CELLS, has, packed } from "./pictures.js";
 
 const KEPT_MS = 10 * 60 * 1000;
 const OLDEST = 9; // no shade: an older value that nobody has told us
@@ -13,12 +13,21 @@ export class History {
   writes = [];
   notes = [];
   deaths = []; // when leaders died, and with them the copies that they had not delivered
+  isPainted = true; // whether a shade is the value itself; else equal shades may stand for different values
   #byVersion = new Map();
 
   add(name, data) {
     if (name === "tick") this.#tick(data);
     else if (name === "write") this.#write(data);
     else if (name === "note") this.notes.push(data);
+  }
+
+  /** No more ticks arrive, so nothing is known any longer. */
+  loseTrack() {
+    const { t, epoch, config, nodes, tally, lost, load } = this.last;
+    if (nodes.every(({ state }) => state === "unknown")) return;
+    const unknown = nodes.map(({ name }) => ({ name, state: "unknown", counts: false }));
+    this.#tick({ t: t + 1, leader: null, trouble: "no_events", epoch, config, nodes: unknown, tally, lost, load, took: { count: 0, ms: [] } });
   }
 
   get last() { return this.ticks.at(-1); }
@@ -48,7 +57,7 @@ export class History {
 
   /** A tick, with a followed write that the leader has got since. */
   with(tick, write) {
-    if (!write || write.cell === null || write.t <= tick.t) return tick;
+    if (!write || write.cell === null || write.t <= tick.t || !tick.leads) return tick;
     const leads = tick.leads.slice();
     leads[write.cell] = write.value;
     return { ...tick, leads };
@@ -57,7 +66,7 @@ export class History {
   /** What a node shows `tau` after a followed write began: this write moves exactly, all else by ticks. */
   shades(tick, name, write, tau) {
     const shown = tick.shown[name];
-    if (!shown || !write || write.cell === null || Math.abs(tick.t - write.t - tau) > 250) return shown ?? tick.leads;
+    if (!shown || !write || write.cell === null || Math.abs(tick.t - write.t - tau) > 250) return shown;
     const exact = shown.slice();
     if (write.acked[name] <= tau) exact[write.cell] = write.value;
     else if (shown[write.cell] === write.value && write.t > tick.t - 1000) exact[write.cell] = OLDEST;
@@ -66,15 +75,34 @@ export class History {
 
   #tick(tick) {
     const before = this.last;
-    if (before && leaderOf(tick).state === "down" && leaderOf(before).state !== "down") this.#death(tick.t);
-    tick.leads = Uint8Array.from(tick.keys, Number);
-    tick.shown = {};
-    for (const [name, holds] of Object.entries(tick.holds)) {
-      const old = before?.shown[name] ?? before?.leads;
-      tick.shown[name] = tick.leads.map((shade, cell) => (has(holds, cell) ? shade : (old?.[cell] ?? OLDEST)));
+    tick.isStale = !tick.keys;
+    if (tick.isStale) {
+      const { seat = tick.nodes[0].name, leads, shown = {}, since = tick.t, pending = packed(() => false) } = before ?? {};
+      Object.assign(tick, { seat, leads, shown, since, pending });
+    } else {
+      Object.assign(tick, { seat: tick.leader, leads: Uint8Array.from(tick.keys, Number), shown: {} });
+      for (const name of Object.keys(tick.holds)) tick.shown[name] = this.#shown(tick, name);
     }
+    if (before?.seat === tick.seat && seated(tick).state === "down" && seated(before).state !== "down") this.#death(tick.t);
+    if (before && !before.isStale && (tick.isStale || tick.epoch !== before.epoch)) this.#abandon(tick);
     this.ticks.push(tick);
     if (this.ticks.length % 600 === 0) this.#forget(tick.t - KEPT_MS);
+  }
+
+  #shown(tick, name) {
+    const before = this.last;
+    const old = name === before?.seat ? before.leads : before?.shown[name];
+    return tick.leads.map((shade, cell) => {
+      if (has(tick.holds[name], cell)) return shade;
+      return old && (this.isPainted || old[cell] !== shade) ? old[cell] : OLDEST;
+    });
+  }
+
+  /** The leader from before this tick will not report how its open writes end. */
+  #abandon(tick) {
+    for (const write of this.writes) {
+      if (write.took === null) Object.assign(write, { outcome: "unknown", took: Math.max(0, tick.t - write.t) });
+    }
   }
 
   #death(t) {
@@ -98,18 +126,20 @@ export class History {
   }
 }
 
-export const leaderOf = (tick) => tick.nodes.find((node) => node.name === tick.leader);
+/** The node in the leader's place: the leader, or else the one whose picture stands there. */
+export const seated = (tick) => tick.nodes.find((node) => node.name === tick.seat);
 
 /** The followers by row. Each keeps its row; who led at first takes the row of who leads now. */
 export function rows(tick) {
   const [first, ...others] = tick.nodes;
-  return others.map((node) => (node.name === tick.leader ? first : node));
+  return others.map((node) => (node.name === tick.seat ? first : node));
 }
 
 /** Which squares of a node are older than the leader's; lost ones are not old. */
 export const isOld = (tick, shades, cell) => shades[cell] !== tick.leads[cell] && !(tick.lost && has(tick.lost, cell));
 
-export const oldKeys = (tick, shades) => shades.reduce((sum, _, cell) => sum + isOld(tick, shades, cell), 0);
+/** How many they are; `null` if that is unknown. */
+export const oldKeys = (tick, shades) => (shades && !tick.isStale ? shades.reduce((sum, _, cell) => sum + isOld(tick, shades, cell), 0) : null);
 
 /** How many of these begin at or before `t`. */
 function place(list, t) {

@@ -1,12 +1,12 @@
 // The leader and its followers in words, with what one can do to them.
 
-import { leaderOf, oldKeys } from "./history.js";
+import { oldKeys, seated } from "./history.js";
 import { CELLS, has } from "./pictures.js";
 import { element } from "./rich.js";
 import { spoken, stateOf } from "./words.js";
 
 const $ = (id) => document.getElementById(id);
-const ACTS = { up: ["kill", "pause", "cut"], paused: ["kill", "resume"], cut: ["kill", "heal"], down: ["start"], starting: [], quarantined: ["renew"] };
+const ACTS = { up: ["kill", "pause", "cut"], paused: ["kill", "resume"], cut: ["kill", "heal"], down: ["start"], starting: [], quarantined: ["renew"], unreachable: ["kill"], unknown: [] };
 const MENDS = ["start", "resume", "heal", "renew", "promote"];
 const CALLED = { promote: "force to lead", renew: "copy anew" };
 const SIGNALS = { kill: "SIGKILL", pause: "SIGSTOP", resume: "SIGCONT" };
@@ -37,19 +37,22 @@ export class Nodes {
   }
 
   show({ tick, followers, shades, pending }) {
-    const leader = leaderOf(tick);
-    $("leader-name").textContent = leader.name === tick.nodes[0].name || leader.state !== "up" ? spoken(leader.name) : `${spoken(leader.name)} leads`;
+    const leader = seated(tick);
+    const leads = leader.name === tick.leader;
+    const acts = (node) => (node.state === "up" && tick.trouble === "no_leader" ? ["promote", "kill"] : ACTS[node.state]);
+    const name = (node) => (node.name === "leader" && tick.trouble !== "no_events" ? "old leader" : spoken(node.name));
+    $("leader-name").textContent = !leads ? name(leader) : leader.name === "leader" ? "leader" : `${spoken(leader.name)} leads`;
     const open = Array.from({ length: CELLS }, (_, cell) => cell).filter((cell) => has(pending, cell)).length;
-    $("leader-state").textContent = leader.state !== "up" ? stateOf(leader, 0) : open ? `${open} not saved yet` : "all saved";
+    $("leader-state").textContent = leader.state !== "up" || tick.isStale ? stateOf(leader, null) : open ? `${open} not saved yet` : "all saved";
     $("leader-card").className = leader.state;
-    this.#offer($("leader-acts"), leader, leader.state === "up" ? ["kill", "pause"] : ACTS[leader.state]);
+    this.#offer($("leader-acts"), leader, leads && leader.state === "up" ? ["kill", "pause"] : acts(leader));
     followers.forEach((node, i) => {
       const row = this.rows[i];
       const old = oldKeys(tick, shades[i]);
       row.item.className = `${node.state} ${old ? "behind" : ""}`;
-      row.name.textContent = node === tick.nodes[0] ? "old leader" : spoken(node.name);
+      row.name.textContent = name(node);
       row.state.textContent = stateOf(node, old);
-      this.#offer(row.acts, node, node.state === "up" && leader.state !== "up" ? ["promote", "kill"] : ACTS[node.state]);
+      this.#offer(row.acts, node, acts(node));
     });
   }
 

@@ -69,4 +69,4 @@ export function packed(test) {
 export const has = (set, cell) => (parseInt(set[cell >> 2], 16) & (8 >> (cell & 3))) !== 0;
 
 /** The shade that a click writes to a key: dark where it was light. */
-export const otherShade = (tick, cell) => (tick.leads[cell] >= 2 ? 0 : 3);
+export const otherShade = (tick, cell) => (tick.leads?.[cell] >= 2 ? 0 : 3);

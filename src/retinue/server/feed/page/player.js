@@ -5,9 +5,11 @@ import { CELLS } from "./pictures.js";
 import { timeAt } from "./race.js";
 import { element } from "./rich.js";
 import { momentAt } from "./timeline.js";
+import { toast } from "./toast.js";
 
 const $ = (id) => document.getElementById(id);
 const root = document.documentElement;
+const ACTING = "The page cannot stand still until this step is done.";
 
 const KEYS = [
   ["0 to 9", /^\d$/, "answer a question; in free play, set the write quorum", (app, key) => app.guide.digit(key)],
@@ -28,7 +30,8 @@ export class Player {
     $("forth").addEventListener("click", () => this.step(1));
     const { timeline, race } = app.view.sheets;
     dragged($("timeline"), (x) => {
-      if (!app.guide.isActing) app.moment.jump(momentAt(timeline, x, app.history.last.t));
+      if (app.guide.isActing) toast(ACTING);
+      else app.moment.jump(momentAt(timeline, x, app.history.last.t));
     });
     dragged($("race"), (x) => app.guide.plant(timeAt(race, x, app.latencies.axis)));
     $("guess").addEventListener("focus", () => $("guess").scrollIntoView({ block: "nearest" }));
@@ -43,13 +46,14 @@ export class Player {
 
   toggle() {
     const { moment } = this.app;
-    if (!moment.live || this.app.guide.isActing) return moment.play();
+    if (!moment.live) return moment.play();
+    if (this.app.guide.isActing) return toast(ACTING);
     moment.pause();
     this.#offer();
   }
 
   step(direction) {
-    if (this.app.guide.isActing) return;
+    if (this.app.guide.isActing) return toast(ACTING);
     this.app.moment.step(direction);
     this.#offer();
   }

@@ -1,6 +1,6 @@
 // The heart of the page: one write above, all writes below, on the same axis of milliseconds.
 
-import { ink, say } from "./ink.js";
+import { ink, say, widthOf } from "./ink.js";
 import { drawLanes } from "./lanes.js";
 import { drawPile } from "./pile.js";
 
@@ -23,6 +23,10 @@ export const timeAt = ({ width, rem }, x, axis) => (x / (width - 0.6 * rem)) * a
 function drawAxis({ pen, rem, x, floor, right, bottom, top }, axis) {
   const most = Math.min(6, right / (4 * rem));
   const unit = [1, 2, 5, 10, 20, 50].map((n) => n * 10 ** Math.floor(Math.log10(axis / 5))).find((n) => axis / n <= most);
+  const size = 0.93 * rem;
+  const last = Math.floor(axis / unit) * unit;
+  const wide = widthOf(pen, `${last} ms`, { size });
+  const free = Math.min(x(last) - wide / 2, right - wide) - 0.4 * rem; // the last label begins after this
   for (let t = 0; t <= axis; t += unit) {
     pen.fillStyle = ink.line;
     pen.globalAlpha = 0.7;
@@ -31,7 +35,8 @@ function drawAxis({ pen, rem, x, floor, right, bottom, top }, axis) {
     pen.globalAlpha = 1;
     const text = t + unit > axis ? `${t} ms` : `${t}`;
     const align = t === 0 ? "left" : "center";
-    say(pen, text, Math.max(x(t), 0.25 * rem), floor + 0.95 * rem, { size: 0.93 * rem, colour: ink.quiet, align, halo: false, most: right });
+    if (t > 0 && t + unit <= axis && x(t) + widthOf(pen, text, { size }) / 2 > free) continue;
+    say(pen, text, Math.max(x(t), 0.25 * rem), floor + 0.95 * rem, { size, colour: ink.quiet, align, halo: false, most: right });
   }
   pen.fillStyle = ink.ink;
   pen.fillRect(0, Math.round(floor), right, 1.5);

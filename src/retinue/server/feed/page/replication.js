@@ -188,7 +188,7 @@ export class Replication {
   #whyNobodyLeads(present) {
     const absent = this.names.filter((name) => !present.some((node) => node.name === name)).join(" or ");
     return `Nobody leads: ${this.needed} of the ${this.names.length} nodes must take part in an election, and ${present.length} are ` +
-      `here. Start ${absent}. If they are gone for good, run \`retinue promote\`; with --accept-loss only if that is refused.`;
+      `here. Start or reconnect ${absent}. If they are gone for good, run \`retinue promote\`; with --accept-loss only if that is refused.`;
   }
 
   /** A follower that was away gets what it missed. */

@@ -2,12 +2,15 @@
 
 import { curlCommand } from "./curl.js";
 import { element } from "./rich.js";
+import { toast } from "./toast.js";
 import { token, withToken } from "./token.js";
 
 const $ = (id) => document.getElementById(id);
 
 // Only a node has TLS, and its index says whose certificate that is.
 const needsCa = location.protocol === "https:" && (await fetch("/", { headers: { Accept: "application/json" } }).then((index) => index.json())).needs_ca;
+
+export const hasFailed = ({ status }) => status >= 400 || status === 0;
 
 export class Requests {
   #settled = new WeakMap(); // for each cluster, its last change of the rules
@@ -25,7 +28,7 @@ export class Requests {
     const answering = Promise.resolve(turn).then(() => source.request(method, path, body));
     if (path === "/config") this.#settled.set(source, answering);
     const answer = await answering;
-    const failed = answer.status >= 400 || answer.status === 0;
+    const failed = hasFailed(answer);
     if (source === this.app.source && (failed || this.shown === request)) this.#show(request, failed ? answer.body.detail : "done", failed);
     return answer;
   }
@@ -55,10 +58,7 @@ export class Requests {
   async #copy(text) {
     const whole = withToken(text);
     const copied = await navigator.clipboard?.writeText(whole).then(() => true, () => false);
-    $("toast").textContent = copied ? `Copied: ${text.split("\n").at(-1)}` : text; // without permission, to copy by hand
-    $("toast").classList.add("on");
-    clearTimeout(this.toasting);
-    this.toasting = setTimeout(() => $("toast").classList.remove("on"), 5000);
+    toast(copied ? `Copied: ${text.split("\n").at(-1)}` : text); // without permission, to copy by hand
   }
 }
 

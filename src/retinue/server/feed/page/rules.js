@@ -4,7 +4,7 @@
 import { rows } from "./history.js";
 import { element } from "./rich.js";
 import { lawOf } from "./theory.js";
-import { grouped } from "./words.js";
+import { spoken } from "./words.js";
 
 const $ = (id) => document.getElementById(id);
 const RATES = [0, 1, 2, 5, 10, 20, 50, 100, 200, 500, 1000];
@@ -29,8 +29,8 @@ export class Rules {
 
   members(count) {
     const { allowed: can, showsOwn } = this.app;
-    const why = showsOwn ? "The page only shows your cluster. Change it with retinue config." : "The story sets the rules. In Free play, you do.";
-    Object.assign($("why-disabled"), { textContent: why, hidden: can.includes("config") });
+    this.whyLocked = showsOwn ? "The page only shows your cluster. Change it with retinue config." : "The story sets the rules. In Free play, you do.";
+    Object.assign($("why-disabled"), { textContent: this.whyLocked, hidden: can.includes("config") });
     $("load").closest(".rule").hidden = showsOwn;
     $("lost").parentElement.hidden = showsOwn; // only writes of the picture are checked on a new leader
     $("load").disabled = !can.includes("load");
@@ -46,23 +46,19 @@ export class Rules {
   show(tick) {
     const { config, load } = tick;
     this.#links = config.links;
-    if (performance.now() - this.#touched > HELD_MS) {
-      const { min, max } = this.#delays(tick);
-      for (const id of ["delay-min", "delay-max"]) $(id).max = Math.max(1000, max);
-      $("delay-min").value = min;
-      $("delay-max").value = max;
-      $("load").value = RATES.findIndex((rate) => rate >= (load ?? 0));
-      $("quorum").querySelectorAll("input").forEach((input, i) => (input.checked = i + 1 === config.write_quorum));
-    }
-    this.#say();
-  }
-
-  /** From the nearest follower to the farthest, where each has delays of its own. */
-  #delays(tick) {
-    const { config } = tick;
-    const laws = rows(tick).filter((node) => node.name in config.links).map((node) => lawOf(config, node.name));
-    if (!laws.length || laws.length < rows(tick).length) return lawOf(config, "");
-    return { min: Math.min(...laws.map((law) => law.min)), max: Math.max(...laws.map((law) => law.max)) };
+    if (performance.now() - this.#touched <= HELD_MS) return;
+    const laws = rows(tick).map((node) => ({ ...lawOf(config, node.name), name: node.name }));
+    const { min, max } = spanOf(laws);
+    for (const id of ["delay-min", "delay-max"]) $(id).max = Math.max(1000, max);
+    $("delay-min").value = min;
+    $("delay-max").value = max;
+    $("load").value = RATES.findIndex((rate) => rate >= (load ?? 0));
+    $("quorum").querySelectorAll("input").forEach((input, i) => (input.checked = i + 1 === config.write_quorum));
+    const usual = delayOf(lawOf(config, ""));
+    const odd = laws.filter((law) => delayOf(law) !== usual);
+    const delays = !odd.length ? usual : odd.length > 1 || laws.length === 1 ? delayOf(spanOf(laws)) : `${usual}, to ${spoken(odd[0].name)} ${delayOf(odd[0])}`;
+    $("delay-says").textContent = `${delays}.`;
+    this.#sayLoad(load ?? 0);
   }
 
   /** Both sliders have one track, and either may be the upper end. */
@@ -73,16 +69,30 @@ export class Rules {
   #on(id, send) {
     $(id).addEventListener("input", () => {
       this.#touched = performance.now();
-      this.#say();
+      const [min, max] = this.#ends();
+      if (id === "load") this.#sayLoad(RATES[$("load").value]);
+      else $("delay-says").textContent = `${delayOf({ min, max })}.`;
       clearTimeout(this.sending);
       this.sending = setTimeout(send, SEND_MS);
     });
   }
 
-  #say() {
-    const [min, max] = this.#ends();
-    $("delay-says").textContent = max === 0 ? "no extra time." : min === max ? `always ${min} ms.` : `${min} to ${max} ms.`;
-    const rate = RATES[$("load").value] ?? 0;
-    $("load-says").textContent = rate === 0 ? "no writes." : `${grouped(rate)} ${rate === 1 ? "write" : "writes"} a second.`;
+  #sayLoad(rate) {
+    $("load-says").textContent = rate === 0 ? "no writes." : `${rate.toLocaleString("en")} ${rate === 1 ? "write" : "writes"} a second.`;
   }
+}
+
+const hasTail = ({ law }) => law === "exponential" || law === "lognormal";
+
+/** From the nearest follower to the farthest. */
+function spanOf(laws) {
+  const least = laws.map(({ law, min, max }) => (law === "fixed" ? max : min));
+  return { law: laws.find(hasTail)?.law, min: Math.min(...least), max: Math.max(...laws.map((law) => law.max)) };
+}
+
+/** The delays of one law, in words. */
+function delayOf({ law, min, max }) {
+  if (max === 0) return "no extra time";
+  if (law === "fixed" || min === max) return `always ${max} ms`;
+  return hasTail({ law }) ? `${min} ms or more (${law})` : `${min} to ${max} ms`;
 }

@@ -89,6 +89,12 @@ export class Simulation {
     const wanted = { ...config, ...patch, links };
     const { write_quorum: k, min_delay_ms: min, max_delay_ms: max } = wanted;
     if (min > max) return done(409, { detail: "The smallest delay would be above the largest: nothing was changed." });
+    const needed = Math.max(k, config.write_quorum);
+    const present = this.replication.followers.filter((node) => this.replication.counts(node)).length;
+    if (!this.replication.leads) return done(503, { detail: "Nobody leads, so nothing was changed." });
+    if (k !== config.write_quorum && present < needed) {
+      return done(503, { detail: `The write quorum was not changed: that needs ${needed} followers, and ${present} can answer. Bring a follower back.` });
+    }
     const said = [];
     if (k !== config.write_quorum) said.push(`quorum ${k}`);
     if (min !== config.min_delay_ms || max !== config.max_delay_ms) said.push(`delay ${min} to ${max} ms`);
@@ -153,15 +159,18 @@ export class Simulation {
     const leader = replication.nodes.get(replication.leader);
     const holds = {};
     for (const node of replication.followers) {
-      holds[node.name] = packed((cell) => node.versions[cell] >= leader.versions[cell]);
+      if (node.state !== "quarantined") holds[node.name] = packed((cell) => node.versions[cell] >= leader.versions[cell]);
     }
+    const picture = { since: this.since, keys: leader.values.join(""), holds, pending: packed((cell) => leader.versions[cell] > leader.firm[cell]) };
+    const leads = replication.leads && leader.state === "up";
+    const isShort = replication.followers.filter((node) => replication.counts(node)).length < replication.config.write_quorum;
     this.tell("tick", {
-      t: this.time.now, leader: leader.name, epoch: replication.epoch, config: { ...replication.config }, load: this.rate,
+      t: this.time.now, leader: leads ? leader.name : null, trouble: !leads ? "no_leader" : isShort ? "too_few_followers" : null,
+      ...(leads && picture), epoch: replication.epoch, config: { ...replication.config }, load: this.rate,
       nodes: [...replication.nodes.values()].map((node) => ({
-        name: node.name, state: node.cut && node.state === "up" ? "cut" : node.state, pid: node.pid, counts: replication.counts(node),
+        name: node.name, state: node.cut && node.state === "up" ? "cut" : node.state, pid: node.pid, counts: leads && replication.counts(node),
       })),
-      tally: { ...replication.tally }, since: this.since, took: { count: this.took.length, ms: this.took.slice(0, 100) }, keys: leader.values.join(""), holds,
-      pending: packed((cell) => leader.versions[cell] > leader.firm[cell]),
+      tally: { ...replication.tally }, took: { count: this.took.length, ms: this.took.slice(0, 100) },
       lost: replication.lost.size ? packed((cell) => replication.lost.has(cell)) : undefined,
     });
     this.took = [];

@@ -101,7 +101,7 @@ export const STORIES = [
         } },
       { text: rich`The same room, the same fire. But now “saved” means that *three of five* have it, so two of them are overseas.`,
         act: "Write, then burn", run: async (cluster) => nextLeader(cluster, await burn(cluster)) },
-      { text: (leader) => rich`*Now ${spoken(leader)} leads, and nothing is lost.* Nobody had to decide. That is what the slower writes have paid for. Textbook term: *failover*.`,
+      { text: (leader, { tally }) => rich`*Now ${spoken(leader)} leads, and nothing is lost.*${tally.lost ? " The lost write below is the first fire’s." : ""} Nobody had to decide. That is what the slower writes have paid for. Textbook term: *failover*.`,
         next: "Play freely" },
     ],
   },

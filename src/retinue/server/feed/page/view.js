@@ -1,12 +1,12 @@
 // Shows one moment: draws the canvases, and says in words what a client, the leader and all clients were told.
 
 import { drawLinks, drawPicture } from "./copies.js";
-import { leaderOf, rows } from "./history.js";
+import { rows } from "./history.js";
 import { Sheet, ms, readInk } from "./ink.js";
 import { CELLS, has, packed } from "./pictures.js";
 import { drawRace } from "./race.js";
 import { drawTimeline } from "./timeline.js";
-import { grouped, spoken, troubleOf } from "./words.js";
+import { TROUBLES, grouped, spoken } from "./words.js";
 
 const $ = (id) => document.getElementById(id);
 const REDRAW_MS = 90; // pictures and timeline change with ticks, all else with frames
@@ -41,10 +41,10 @@ export class View {
       this.#drawn = wall;
       drawTimeline(this.sheets.timeline, { history: app.history, now: scene.now, axis: app.latencies.axis });
       const { tick, shades, pending } = scene;
-      const pale = leaderOf(tick).state === "down";
+      const pale = tick.isStale;
       drawPicture(this.sheets["leader-picture"], tick.leads, tick, { leads: true, pending, cursor: app.painting.cursor, pale });
       scene.followers.forEach((node, i) => {
-        drawPicture(app.nodes.rows[i].sheet, shades[i], tick, { pale: node.state === "down" });
+        drawPicture(app.nodes.rows[i].sheet, shades[i], tick, { pale: pale || node.state === "down" });
       });
     }
     if (wall - this.#told < TELL_MS) return;
@@ -60,7 +60,7 @@ export class View {
     const { moment, history, latencies, guide, nodes } = this.app;
     const { tau, now } = moment;
     const followers = rows(moment.tick);
-    const trouble = troubleOf(moment.tick, latencies);
+    const trouble = TROUBLES[moment.tick.trouble];
     const refused = trouble && moment.tick.load > 0 && tau > WAITED_LONG_MS;
     const write = moment.write && moment.write.t <= now + 1 && !refused ? moment.write : null;
     const tick = history.with(moment.tick, write);
@@ -97,14 +97,17 @@ export class View {
     const earlier = history.at(tick.t - 2000);
     const rate = (tick.tally.acknowledged - earlier.tally.acknowledged) / Math.max(0.1, (tick.t - earlier.t) / 1000);
     $("rate").textContent = rate >= 1 ? `saved, ${grouped(rate)} a second` : "saved";
-    for (const name of ["acknowledged", "refused", "unknown", "lost"]) $(name).textContent = grouped(tick.tally[name]);
+    const answered = write?.outcome === "committed" ? write.t + write.took : Infinity;
+    const tally = { ...tick.tally, acknowledged: tick.tally.acknowledged + (tick.t < answered && answered <= moment.now) };
+    for (const name of ["acknowledged", "refused", "unknown", "lost"]) $(name).textContent = grouped(tally[name]);
     const { unknown_saved: found = 0, lost } = tick.tally;
     $("unknown-says").textContent = found ? `unknown, ${grouped(found)} were saved` : "unknown";
     $("lost").parentElement.classList.toggle("some", lost > 0);
     const ago = (history.last.t - moment.now) / 1000;
     $("pause").textContent = moment.live ? "Pause" : "Go live";
     const speed = moment.slow > 1 ? `live, one write slowed ${moment.slow} times` : "live, at true speed";
-    $("when-says").textContent = moment.live ? speed : `${ago.toFixed(1)} s ago, standing still`;
+    $("when-says").textContent = !moment.live ? `${ago.toFixed(1)} s ago, standing still` : tick.trouble === "no_events" ? "out of date" : speed;
+    $("story").classList.toggle("stale", tick.trouble === "no_events");
     if (performance.now() - this.#described > DESCRIBE_MS) this.#describe(write, ago, trouble);
   }
 

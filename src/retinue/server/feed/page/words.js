@@ -8,20 +8,15 @@ export const ORDINAL = ["", "fastest", "second", "third", "fourth", "fifth", "si
 
 export const grouped = (count) => Math.round(count).toLocaleString("en");
 
-const STATES = { down: "killed", starting: "starting", quarantined: "another past", paused: "hangs", cut: "cut off" };
+export const STATES = { down: "down", starting: "starting", quarantined: "quarantined", paused: "hangs", cut: "cut off", unreachable: "unreachable", unknown: "unknown" };
 
-/** The state of a follower that lacks the newest value of this number of keys. */
+export const TROUBLES = { no_leader: "nobody leads", too_few_followers: "too few followers" };
+
+/** The state of a follower that has not acknowledged the newest value of this number of keys; `null` if that is unknown. */
 export function stateOf(node, old) {
-  if (node.state === "up") return old ? `${old} ${old === 1 ? "key" : "keys"} old` : "same picture";
-  const lacks = old && node.state !== "starting" && node.state !== "quarantined";
-  return STATES[node.state] + (lacks ? `, ${old} old` : "");
-}
-
-/** Why nothing can be saved at this moment; empty if it can. */
-export function troubleOf(tick, latencies) {
-  const leader = tick.nodes.find((node) => node.name === tick.leader);
-  if (leader.state !== "up") return "nobody leads";
-  return latencies.possible ? "" : "too few followers";
+  if (node.state !== "up") return STATES[node.state] + (old ? `, \u2264${old} old` : "");
+  if (old === null) return "running";
+  return old ? `${old} ${old === 1 ? "key" : "keys"} old` : "same picture";
 }
 
 export const capital = (text) => text[0].toUpperCase() + text.slice(1);
