@@ -96,6 +96,16 @@ def test_a_refused_step_stops_the_story_with_the_reason_and_so_does_another_page
         expect(reader.page.locator("#source")).to_have_text("practice cluster, ended")
 
 
+def test_a_reload_goes_on_with_free_play(own, browser):
+    with reading(browser, own.record.address) as reader:
+        reader.begin("Free play")
+        reader.page.get_by_role("button", name="kill follower 2").click()
+        reader.reads("Without an answer: follower 2.")
+        reader.page.reload()
+        reader.reads("Without an answer: follower 2.")
+        expect(reader.page.get_by_role("button", name="start follower 2")).to_be_visible()
+
+
 def kill_first(practice, route):
     practice.action("follower1", "kill")
     route.continue_()

@@ -20,7 +20,7 @@ export function drawRace(sheet, scene) {
 /** The moment at `x` of this canvas. */
 export const timeAt = ({ width, rem }, x, axis) => (x / (width - 0.6 * rem)) * axis;
 
-function drawAxis({ pen, rem, x, floor, right, bottom, top }, axis) {
+export function drawAxis({ pen, rem, x, floor, right, bottom, top }, axis) {
   const most = Math.min(6, right / (4 * rem));
   const unit = [1, 2, 5, 10, 20, 50].map((n) => n * 10 ** Math.floor(Math.log10(axis / 5))).find((n) => axis / n <= most);
   const size = 0.93 * rem;

@@ -56,7 +56,7 @@ export class Rules {
     $("quorum").querySelectorAll("input").forEach((input, i) => (input.checked = i + 1 === config.write_quorum));
     const usual = delayOf(lawOf(config, ""));
     const odd = laws.filter((law) => delayOf(law) !== usual);
-    const delays = !odd.length ? usual : odd.length > 1 || laws.length === 1 ? delayOf(spanOf(laws)) : `${usual}, to ${spoken(odd[0].name)} ${delayOf(odd[0])}`;
+    const delays = !odd.length ? usual : odd.length > 1 || laws.length === 1 ? delayOf(spanOf(laws)) : `${usual} (${spoken(odd[0].name)}: ${delayOf(odd[0])})`;
     $("delay-says").textContent = `${delays}.`;
     this.#sayLoad(load ?? 0);
   }
