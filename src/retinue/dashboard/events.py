@@ -148,6 +148,7 @@ class Events:
             self._ticked_s = asyncio.get_running_loop().time()
         elif isinstance(event, WriteEvent) and event.outcome == "committed":
             self._writes.record_acknowledged(event.key, event.v)
+            self._ticks.add_acknowledged(event)
         elif isinstance(event, NoteEvent):
             self._nodes.poll_soon()
             if self._is_duplicate(event):

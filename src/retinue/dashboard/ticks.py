@@ -11,7 +11,16 @@ import msgspec
 from msgspec import UNSET
 
 from retinue.server.feed.canvas import PAINTED
-from retinue.server.feed.events import CELLS, Latencies, NodeState, Rules, Tally, TickEvent, trouble_of_leader
+from retinue.server.feed.events import (
+    CELLS,
+    Latencies,
+    NodeState,
+    Rules,
+    Tally,
+    TickEvent,
+    WriteEvent,
+    trouble_of_leader,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Container
@@ -38,6 +47,8 @@ class Ticks:
         """The rules that a node has last reported."""
         self._counted = Counter[str]()
         self._before = Counter[str]()
+        self._uncounted: set[int] = set()
+        """The versions of the traced writes that were acknowledged after the last tick."""
 
     def completed(self, tick: TickEvent) -> TickEvent:
         """Add the dashboard's own data to a tick from the leader."""
@@ -46,6 +57,11 @@ class Ticks:
         nodes = self._states(tick.nodes)
         return self._merged(msgspec.structs.replace(tick, nodes=nodes, trouble=trouble_of_leader(nodes, tick.config)))
 
+    def add_acknowledged(self, write: WriteEvent) -> None:
+        """Count a traced write that was acknowledged, in case its leader sends no further tick."""
+        if self._last is not None and write.t + (write.took or 0) > self._last.t:
+            self._uncounted.add(write.v)
+
     def _count(self, tick: TickEvent) -> None:
         """Add the write outcomes since the previous tick to the dashboard's totals.
 
@@ -53,8 +69,8 @@ class Ticks:
         """
         now = Counter(msgspec.to_builtins(tick.tally))
         continues = self._last is not None and self._last.epoch == tick.epoch and now >= self._before
-        self._counted += now - self._before if continues else now
-        self._before = now
+        self._counted += now - self._before if continues else now + Counter(acknowledged=len(self._uncounted))
+        self._before, self._uncounted = now, set()
 
     def generated(self) -> TickEvent | None:
         """A tick with only what the polls tell, and so without keys. `None` until a node has responded."""
@@ -78,7 +94,9 @@ class Ticks:
 
     def _merged(self, tick: TickEvent) -> TickEvent:
         writes = self._writes
-        own = Counter(refused=writes.refused, unknown=writes.unknown, lost=writes.lost)
+        own = Counter(
+            acknowledged=len(self._uncounted), refused=writes.refused, unknown=writes.unknown, lost=writes.lost
+        )
         return msgspec.structs.replace(
             tick,
             tally=Tally(**(self._counted + own)),

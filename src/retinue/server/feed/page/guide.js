@@ -5,7 +5,7 @@ import { rows } from "./history.js";
 import { element, rich, write } from "./rich.js";
 import { ScriptedCluster, StoryStopped, sleep } from "./script.js";
 import { FIRST_RULES, STORIES } from "./stories.js";
-import { NUMBER, ORDINAL, capital, spoken } from "./words.js";
+import { NUMBER, ORDINAL, capital, follower, spoken } from "./words.js";
 
 const $ = (id) => document.getElementById(id);
 const ENOUGH = 300; // writes until the median is told: it then scatters by some 10 ms
@@ -321,7 +321,7 @@ function ruleOf(tick, latencies, can) {
   if (trouble) return rich`${capital(NUMBER[latencies.links])} can answer and ${NUMBER[k]} ${k === 1 ? "is" : "are"} needed: every write is refused.`;
   const all = k === tick.nodes.length - 1;
   const rule = !k ? "no follower" : all ? "all followers" : k === latencies.links ? `all ${NUMBER[k]} that are left` : `the ${ORDINAL[k]} of ${NUMBER[latencies.links]}`;
-  const gone = rows(tick).filter((one) => !one.counts).map((one) => spoken(one.name));
+  const gone = rows(tick).filter((one) => !one.counts).map((one) => follower(one.name));
   const away = gone.length ? ` Without an answer: ${gone.join(", ")}.` : "";
   if (!can.includes("config")) return rich`Each write waits for *${rule}*.${away} _Write a key_, and see it on its way.`;
   return rich`Each write waits for *${rule}*.${away} Change something, and see where the pile goes.`;

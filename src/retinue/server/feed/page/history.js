@@ -57,7 +57,7 @@ export class History {
 
   /** A tick, with a followed write that the leader has got since. */
   with(tick, write) {
-    if (!write || write.cell === null || write.t <= tick.t || !tick.leads) return tick;
+    if (!write || write.cell === null || write.t <= tick.pictured || !tick.leads) return tick;
     const leads = tick.leads.slice();
     leads[write.cell] = write.value;
     return { ...tick, leads };
@@ -77,10 +77,10 @@ export class History {
     const before = this.last;
     tick.isStale = !tick.keys;
     if (tick.isStale) {
-      const { seat = tick.nodes[0].name, leads, shown = {}, since = tick.t, pending = packed(() => false) } = before ?? {};
-      Object.assign(tick, { seat, leads, shown, since, pending });
+      const { seat = tick.nodes[0].name, pictured, leads, shown = {}, since = tick.t, pending = packed(() => false) } = before ?? {};
+      Object.assign(tick, { seat, pictured, leads, shown, since, pending });
     } else {
-      Object.assign(tick, { seat: tick.leader, leads: Uint8Array.from(tick.keys, Number), shown: {} });
+      Object.assign(tick, { seat: tick.leader, pictured: tick.t, leads: Uint8Array.from(tick.keys, Number), shown: {} });
       for (const name of Object.keys(tick.holds)) tick.shown[name] = this.#shown(tick, name);
     }
     if (before?.seat === tick.seat && seated(tick).state === "down" && seated(before).state !== "down") this.#death(tick.t);

@@ -39,6 +39,7 @@ export class Moment {
     this.#choose(wall);
     if (!this.write) return;
     this.tau = this.slow === 1 ? this.now - this.write.t : (wall - this.began) / this.slow;
+    if (this.tau > axis && (this.write.took ?? Infinity) > this.tau) this.tau = this.now - this.write.t; // a long wait is not slowed down
     if (this.still()) this.tau = this.end(this.write);
     if (this.write.took === null || this.tau < this.write.took) return;
     this.answeredAt ??= wall;

@@ -3,7 +3,7 @@
 import { oldKeys, seated } from "./history.js";
 import { CELLS, has } from "./pictures.js";
 import { element } from "./rich.js";
-import { spoken, stateOf } from "./words.js";
+import { follower, spoken, stateOf } from "./words.js";
 
 const $ = (id) => document.getElementById(id);
 const ACTS = { up: ["kill", "pause", "cut"], paused: ["kill", "resume"], cut: ["kill", "heal"], down: ["start"], starting: [], quarantined: ["renew"], unreachable: ["kill"], unknown: [] };
@@ -40,7 +40,7 @@ export class Nodes {
     const leader = seated(tick);
     const leads = leader.name === tick.leader;
     const acts = (node) => (node.state === "up" && tick.trouble === "no_leader" ? ["promote", "kill"] : ACTS[node.state]);
-    const name = (node) => (node.name === "leader" && tick.trouble !== "no_events" ? "old leader" : spoken(node.name));
+    const name = (node) => (tick.trouble === "no_events" && !tick.leader ? spoken(node.name) : follower(node.name));
     $("leader-name").textContent = !leads ? name(leader) : leader.name === "leader" ? "leader" : `${spoken(leader.name)} leads`;
     const open = Array.from({ length: CELLS }, (_, cell) => cell).filter((cell) => has(pending, cell)).length;
     $("leader-state").textContent = leader.state !== "up" || tick.isStale ? stateOf(leader, null) : open ? `${open} not saved yet` : "all saved";

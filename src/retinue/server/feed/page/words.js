@@ -3,6 +3,9 @@
 /** "follower3" as people say it, also within a sentence. */
 export const spoken = (text) => text.replace(/follower(\d)/g, "follower $1");
 
+/** The name of a node that does not lead. */
+export const follower = (name) => (name === "leader" ? "old leader" : spoken(name));
+
 export const NUMBER = ["none", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
 export const ORDINAL = ["", "fastest", "second", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth"];
 
