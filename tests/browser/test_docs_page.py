@@ -29,7 +29,11 @@ class Route:
 
     def execute(self, body=None, **parameters):
         for name, text in parameters.items():
-            self.block.locator(f"[data-param-name={name}] input").fill(text)
+            field, unfold = self.block.locator(f"[data-param-name={name}] input"), self.block.locator(".unfold")
+            field.or_(unfold).first.wait_for()
+            if not field.count():
+                unfold.click()
+            field.fill(text)
         if body is not None:
             self.block.locator("textarea").fill(json.dumps(body))
         self.block.get_by_role("button", name="Execute").click()
@@ -92,6 +96,18 @@ def test_a_student_finds_the_page_on_a_follower_and_writes_a_key_on_the_leader(c
     with page.expect_popup() as tab:
         page.get_by_role("link", name="API", exact=True).click()
     expect(tab.value.locator("#about")).to_contain_text("the leader")
+
+
+def test_the_body_and_execute_are_on_the_first_screen_and_options_unfold(cluster, visit):
+    page = visit(f"{cluster.url(0)}/docs")
+    write = Route(page, "POST /set")
+    expect(write.block.locator("textarea")).to_be_in_viewport(ratio=1)
+    expect(write.block.get_by_role("button", name="Execute")).to_be_in_viewport(ratio=1)
+    expect(write.execute(ttl="3600").status).to_have_text("200")
+    assert "/set?ttl=3600" in write.command
+    write.block.locator(".opblock-summary-control").click()
+    expect(write.block.locator("textarea")).to_have_count(0)
+    expect(Route(page, "POST /set").block.locator("[data-param-name=ttl] input")).to_have_value("3600")
 
 
 def test_a_change_of_the_cluster_is_sent_only_after_a_confirmation(cluster, visit):

@@ -130,7 +130,7 @@ def test_large_values_come_in_pages_and_a_distant_difference_is_found(cluster, c
     assert page.locator("#value pre").text_content() == 'b c",\n  12\n]'
 
 
-def test_the_address_keeps_the_place_and_typed_text_stands_for_itself(cluster, client, address, open_page):
+def test_the_address_keeps_the_place_and_text_differs_from_the_byte_that_it_spells(cluster, client, address, open_page):
     with closing(redis.Redis(port=cluster.leader.resp.port, db=3)) as third:
         third.mset({r"lit\x41": "typed", "litA": "other", b"lit\xff": 42, " ": "space", "a&b=#c": "odd"})
         third.xgroup_create("stream", "group", mkstream=True)
@@ -138,7 +138,7 @@ def test_the_address_keeps_the_place_and_typed_text_stands_for_itself(cluster, c
     client.set("first", 1)
     page = open_page(f"{address}#data").page
     page.locator("#database").select_option("3")
-    listed(page).to_have_text(['" "', "a&b=#c", "litA", r"lit\x41", "number", "stream", r"lit\xff"])
+    listed(page).to_have_text(['" "', "a&b=#c", "litA", r"lit\\x41", "number", "stream", r"lit\xff"])
     expect(page.locator("#key-rows .value")).to_have_text(
         ["space", "odd", "other", "typed", "42", "no entries", '"42"']
     )
@@ -149,9 +149,9 @@ def test_the_address_keeps_the_place_and_typed_text_stands_for_itself(cluster, c
     page.locator("#prefix").fill("lit\\")
     page.keyboard.press("Enter")
     page.reload()
-    listed(page).to_have_text([r"lit\x41"])
+    listed(page).to_have_text([r"lit\\x41"])
     expect(page.locator("#data-text")).to_have_text("a&b=#c of database 3 is odd on all 3 nodes.")
-    page.locator("#prefix").fill(r"lit\x41")
+    page.locator("#prefix").fill(r"lit\\x41")
     page.get_by_role("button", name="Watch").press("Enter")
     values(page).to_have_text(["typed"] * 3)
     page.goto(f"{page.url.partition('#')[0]}#data&key=first")

@@ -11,8 +11,10 @@ from hypothesis import strategies as st
 from retinue.core.keyspace.collection import LIST
 from retinue.core.keyspace.names import TAKEN_JOBS_NAME
 from retinue.node.status.keyspace import REMEMBERED
-from retinue.node.status.previews import VALUE_CHARACTERS, escaped, unescaped
+from retinue.node.status.previews import VALUE_CHARACTERS, escaped, escaped_key, unescaped
+from retinue.plumbing.escaping import escape_controls
 from retinue.server.feed.canvas import PAINTED
+from tests.plumbing.test_escaping import ORDINARY_TEXTS
 from tests.server.http.patches import put_patch
 from tests.waiting import wait_until
 
@@ -35,9 +37,16 @@ def keys(served, **query):
 
 
 @given(st.binary() | st.text(st.characters(codec="utf-8") | st.sampled_from("\\x0f#")).map(str.encode))
-def test_any_bytes_become_printable_text_and_back(raw):
-    assert escaped(raw).isprintable()
-    assert unescaped(escaped(raw)) == raw
+def test_any_bytes_become_text_without_controls_and_back(raw):
+    for text in escaped(raw), escaped_key(raw):
+        assert escape_controls(text) == text
+        assert unescaped(text) == raw
+
+
+def test_text_of_any_script_is_not_escaped_but_a_binary_key_is_ascii(served, client):
+    client.mset({text: text for text in ORDINARY_TEXTS} | {b"\xd7\x90\xff": "\u202e"})
+    shown = {item["key"]: item["value"] for item in get(served, "/previews")["items"]}
+    assert shown == {text: text for text in ORDINARY_TEXTS} | {r"\xd7\x90\xff": r"\xe2\x80\xae"}
 
 
 def test_every_type_has_a_preview(served, client):

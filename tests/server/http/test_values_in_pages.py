@@ -43,6 +43,13 @@ def test_json_is_recognized_whoever_wrote_it(served, client):
     assert [key for key in "abcdef" if get(served, "/value", key=key)["is_json"]] == ["a", "f"]
 
 
+def test_a_large_text_in_brackets_is_not_taken_for_json(served, client):
+    client.set("log", "[2027-01-09 03:00:00] INFO worker 0 has started, all is well [ok]\n" * 16_000)
+    page = get(served, "/value", key="log")
+    assert page["size_bytes"] > 1 << 20
+    assert not page["is_json"]
+
+
 def test_every_element_of_a_collection_is_on_one_page(served, client):
     names = [f"{number:03}" for number in range(2 * PAGE_ROWS + 50)]
     colliding = ["plumless", "buckeroo"]

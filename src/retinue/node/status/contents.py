@@ -23,7 +23,7 @@ from retinue.core.keyspace.datatypes.groups import groups_of
 from retinue.core.keyspace.stream_layout import decode_words, id_text
 from retinue.node.node import Node
 from retinue.node.status import previews
-from retinue.node.status.previews import Preview, escaped, score_text
+from retinue.node.status.previews import Preview, escaped, escaped_key, score_text
 
 PAGE_ROWS = 100
 TEXT_BYTES = 16 << 10
@@ -36,7 +36,7 @@ _READ_BYTES = 1 << 20
 """A page ends early once its cells are this large, because each of them is read whole for its checksum."""
 
 _CHECKED_JSON_BYTES = 1 << 20
-"""A longer string counts as JSON if it begins and ends like an object or an array."""
+"""A longer string is shown as plain text, because each page would have to check all of it for being JSON."""
 
 _INDEX_BITS = 32
 """How many low bits of a row's position are an index, which numbers the rows that have the same high bits."""
@@ -110,7 +110,7 @@ async def page(node: Node, db: int, key: str, part: Part) -> ValuePage:
     name, row = await previews.newest(node, db, key)
     if row is None:
         return ValuePage(key, None)
-    found = ValuePage(escaped(node.names.key_of(name)), previews.preview(node, name, row))
+    found = ValuePage(escaped_key(node.names.key_of(name)), previews.preview(node, name, row))
     if not isinstance(row, CollectionRow):
         _add_text(found, row.value, part.start, is_json=row.encoding == Encoding.JSON)
     elif part.cell is not None:
@@ -150,10 +150,8 @@ def _character_at(value: bytes, offset: int) -> int:
 
 def _is_document(value: bytes) -> bool:
     """Whether a string holds a JSON object or array, as many that Redis clients write do."""
-    if value[:1] + value[-8:].rstrip()[-1:] not in (b"{}", b"[]"):
+    if len(value) > _CHECKED_JSON_BYTES or not value.startswith((b"{", b"[")):
         return False
-    if len(value) > _CHECKED_JSON_BYTES:
-        return True
     with suppress(ValueError, msgspec.DecodeError, RecursionError):
         msgspec.json.decode(value, type=msgspec.Raw)
         return True

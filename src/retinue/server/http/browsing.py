@@ -12,6 +12,7 @@ from retinue.node.status import contents, keyspace, previews
 from retinue.plumbing import clock
 from retinue.server.feed.canvas import PAINTED
 from retinue.server.http.lists import PAGE_DEFAULT
+from retinue.server.http.live import abilities
 from retinue.server.http.responses import JsonResponse
 from retinue.server.http.schemas import PAGE_LIMIT, Count, DatabaseQuery, Maybe, NodeRole
 
@@ -66,6 +67,7 @@ class ReplicaReport(Struct):
     uptime_s: float
     http_commands: Annotated[Count, Meta(description="Requests that read or write keys.")]
     redis_commands: Count
+    may_write: Annotated[bool, Meta(description="Whether the token of this request, if one is needed, allows writes.")]
     item: Annotated[previews.Preview | None, Meta(description="Its newest value; null if it has none.")]
     committed: Annotated[bool, Meta(description="Whether this node knows that to be committed.")]
     uncommitted: Annotated[
@@ -120,6 +122,7 @@ async def replicas(request: NodeRequest) -> Response:
         uptime_s=round(clock.node_s() - node.started_s, 3),
         http_commands=app.http_commands(),
         redis_commands=app.redis_commands(),
+        may_write="write" in abilities(request),
         **copy._asdict(),
     )
     return JsonResponse(ReplicaReports([report]))

@@ -28,7 +28,7 @@ async def events(request: NodeRequest) -> Response:
     # A page cannot read events of another origin, but it could occupy all viewer slots.
     request.app.guard.refuse_cross_origin(request)
     feed = request.app.feed
-    can = _abilities(request)
+    can = abilities(request)
     is_admin = "config" in can
     feed.check_can_subscribe(is_admin=is_admin)
     viewer = Viewer(request.connection.transport.abort)
@@ -46,7 +46,7 @@ async def _events(request: NodeRequest, viewer: Viewer, can: list[Ability]) -> A
         yield error_event(error)
 
 
-def _abilities(request: NodeRequest) -> list[Ability]:
+def abilities(request: NodeRequest) -> list[Ability]:
     """The client's permissions on this node."""
     guard = request.app.guard
     can: list[Ability] = []

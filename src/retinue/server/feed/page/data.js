@@ -28,7 +28,10 @@ export class DataPanel {
     const replicas = new Replicas(
       (reports, cards) => {
         usage.showCommands(reports);
-        this.value.show(replicas.key, cards, replicas.status, Boolean(reports[0]?.state));
+        this.value.show(replicas.key, cards, replicas.status, {
+          isDashboard: Boolean(reports[0]?.state),
+          mayWrite: replicas.mayWrite,
+        });
       },
       () => {
         listing.markKey();

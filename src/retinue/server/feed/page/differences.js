@@ -1,9 +1,13 @@
 // @ts-check
 // Where two texts, or two pages of a collection, differ.
 
+import { graphemesOf } from "./escapes.js";
+
 /** @import { ValueRow } from "./reports.js" */
 /** @typedef {{ text: string, differs: boolean }} Span */
 /** @typedef {{ id: string, row: ValueRow, side: number | null }} MergedRow `side` is null if both sides have it. */
+
+const LONGEST_WORD = 40;
 
 /**
  * A sequence as three parts: what it has in common with another at the beginning, the middle, and the common end.
@@ -28,8 +32,24 @@ const spansAround = (parts) => parts.map((part, place) => ({ text: part.join("")
 /** @param {string} text */
 const linesOf = (text) => text.split(/(?<=\n)/);
 
-/** @param {string} line */
-const wordsOf = (line) => line.match(/[\p{L}\p{N}]{1,40}|./gsu) ?? [];
+/**
+ * The words of a line, and each character between them. No accent is parted from its letter, and no emoji is split.
+ * @param {string} line
+ */
+function wordsOf(line) {
+  const words = [];
+  let word = "";
+  for (const character of graphemesOf(line)) {
+    const isLetter = /^[\p{L}\p{N}]/u.test(character);
+    if (word && (!isLetter || word.length >= LONGEST_WORD)) {
+      words.push(word);
+      word = "";
+    }
+    if (isLetter) word += character;
+    else words.push(character);
+  }
+  return word ? [...words, word] : words;
+}
 
 /**
  * A text in spans, of which those differ that the other text lacks: lines, or words if only they have changed.

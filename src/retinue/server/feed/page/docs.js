@@ -31,6 +31,26 @@ function routesFirst({ React, getComponent }) {
   return { components: { RoutesFirst } };
 }
 
+/** A plugin that folds a route's optional parameters away, unless they have an example. @param {Untyped} system */
+function foldedOptions({ React }) {
+  const unfolded = new Set(); // A route that is closed keeps what was typed, so its options must stay in sight.
+  const parameters = (/** @type {Untyped} */ Original) => (/** @type {Untyped} */ props) => {
+    const route = props.pathMethod.join(" ");
+    const [isUnfolded, setUnfolded] = React.useState(unfolded.has(route));
+    const isShown = (/** @type {Untyped} */ each) => isUnfolded || each.get("required") || each.has("example");
+    const folded = props.parameters.filterNot(isShown).map((/** @type {Untyped} */ each) => each.get("name"));
+    const onClick = () => setUnfolded(unfolded.add(route).has(route));
+    const label = `Show the optional parameters: ${folded.join(", ")}`;
+    return React.createElement(
+      "div",
+      { className: folded.size ? "folded" : "" },
+      folded.size ? React.createElement("button", { className: "unfold", type: "button", onClick }, label) : null,
+      React.createElement(Original, { ...props, parameters: props.parameters.filter(isShown) }),
+    );
+  };
+  return { wrapComponents: { parameters } };
+}
+
 /** A plugin that sends a request that changes the cluster only after a confirmation. @param {Untyped} system */
 function carefulRequests({ fn }) {
   const send = fn.execute;
@@ -118,7 +138,7 @@ async function show() {
   const ui = /** @type {Untyped} */ (window).SwaggerUIBundle({
     domNode: byId("routes"),
     spec,
-    plugins: [routesFirst, carefulRequests, linkToLeader, otherJsonAsText, curlCommands(index)],
+    plugins: [routesFirst, foldedOptions, carefulRequests, linkToLeader, otherJsonAsText, curlCommands(index)],
     responseInterceptor: decodeJsonLines,
     layout: "RoutesFirst",
     deepLinking: true,

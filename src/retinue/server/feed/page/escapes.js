@@ -5,6 +5,7 @@
 import { element } from "./rich.js";
 
 const UTF_8 = new TextEncoder();
+const GRAPHEMES = new Intl.Segmenter();
 const FIRST_BYTE = 0xdc00;
 const BYTES = /([\udc00-\udcff]+)/u;
 const ESCAPE = /\\(?:\\|x([0-9a-f]{2})|#[0-9a-f]{8}$)/g;
@@ -15,7 +16,7 @@ const ESCAPE = /\\(?:\\|x([0-9a-f]{2})|#[0-9a-f]{8}$)/g;
  */
 export const decoded = (escaped) =>
   escaped.replace(ESCAPE, (found, byte) => {
-    if (byte) return String.fromCharCode(FIRST_BYTE + Number.parseInt(byte, 16));
+    if (byte) return byteOf(byte);
     return found === "\\\\" ? "\\" : "…";
   });
 
@@ -29,20 +30,23 @@ export const decodedLines = (escaped) =>
     .replaceAll(/\udc09/gu, "\t");
 
 /**
- * Typed text as a node expects it. Each character stands for itself.
- * @param {string} typed
+ * Decoded text as a node expects it.
+ * @param {string} text
  */
-export const encoded = (typed) => typed.replaceAll("\\", "\\\\");
+export const encoded = (text) => spelled(text.replaceAll("\\", "\\\\"));
 
-/** @param {string} text decoded text */
-export const hasBytes = (text) => BYTES.test(text);
+/**
+ * A byte as decoded text.
+ * @param {string} digits hexadecimal
+ */
+export const byteOf = (digits) => String.fromCharCode(FIRST_BYTE + Number.parseInt(digits, 16));
 
 /**
  * The bytes that decoded text stands for.
  * @param {string} text
  */
 export const bytesOf = (text) =>
-  [...text].flatMap((each) => (hasBytes(each) ? [each.charCodeAt(0) - FIRST_BYTE] : [...UTF_8.encode(each)]));
+  [...text].flatMap((each) => (BYTES.test(each) ? [each.charCodeAt(0) - FIRST_BYTE] : [...UTF_8.encode(each)]));
 
 /**
  * Decoded text with each byte spelled as `\xNN`.
@@ -62,6 +66,12 @@ export const nodesOf = (text) =>
       place % 2 ? element("span", { className: "bytes", title: "bytes that are not printable" }, spelled(part)) : part,
     );
 
+/**
+ * The characters of a text as a reader sees them: a letter with its accents is one, and so is an emoji of any length.
+ * @param {string} text
+ */
+export const graphemesOf = (text) => Array.from(GRAPHEMES.segment(text), ({ segment }) => segment);
+
 /** @type {WeakMap<Element, string>} */
 const shown = new WeakMap();
 
@@ -69,8 +79,9 @@ const shown = new WeakMap();
  * Show decoded text. Unless it has changed, a selection stays.
  * @param {Element} place
  * @param {string} text
+ * @param {(text: string) => (string | Node)[]} toNodes
  */
-export function showText(place, text) {
-  if (shown.get(place) !== text) place.replaceChildren(...nodesOf(text));
+export function showText(place, text, toNodes = nodesOf) {
+  if (shown.get(place) !== text) place.replaceChildren(...toNodes(text));
   shown.set(place, text);
 }

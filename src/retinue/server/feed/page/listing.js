@@ -1,10 +1,11 @@
 // @ts-check
 // The keys of one database with a prefix, a page at a time. Choosing one compares its replicas.
 
-import { encoded, showText, spelled } from "./escapes.js";
+import { showText, spelled } from "./escapes.js";
+import { keyButton, keyOf } from "./keys.js";
 import { Poll, read } from "./reports.js";
 import { element } from "./rich.js";
-import { byId, counted, duration, keyButton, Rows, setText, typeText, valueText } from "./texts.js";
+import { byId, counted, Rows, setText, ttlInUnits, ttlText, typeText, valueText } from "./texts.js";
 import { grouped } from "./words.js";
 
 /** @import { Key, Keyspace, Preview, PreviewPage } from "./reports.js" */
@@ -12,6 +13,13 @@ import { grouped } from "./words.js";
 const PAGE_KEYS = 50;
 const PAUSE_MS = 500;
 const CANVAS = "canvas/";
+
+/** @param {string} prefix typed text with which no key begins */
+function hintFor(prefix) {
+  if (prefix.includes("\\x"))
+    return " \\xNN is a byte, with two hexadecimal digits. For that text itself, type \\\\xNN.";
+  return /[*?]/.test(prefix) ? " Patterns do not work here: type only the beginning, without * or ?." : "";
+}
 
 export class Listing {
   #database = /** @type {HTMLSelectElement} */ (byId("database"));
@@ -60,7 +68,7 @@ export class Listing {
     });
     byId("filter").addEventListener("submit", (event) => event.preventDefault());
     byId("watch").addEventListener("click", () => {
-      if (this.#prefix.value) this.#watch(encoded(this.#prefix.value));
+      if (this.#prefix.value) this.#watch(keyOf(this.#prefix.value));
       else this.#prefix.focus();
     });
     byId("canvas-keys").addEventListener("click", () => {
@@ -117,7 +125,7 @@ export class Listing {
   }
 
   #target() {
-    const prefix = encoded(this.#prefix.value);
+    const prefix = keyOf(this.#prefix.value);
     const query = new URLSearchParams({ db: String(this.#db), prefix, limit: String(PAGE_KEYS) });
     const after = this.#afters.at(-1);
     if (after !== undefined) query.set("after", after);
@@ -155,8 +163,7 @@ export class Listing {
     this.#previous.disabled = !this.#afters.length;
     this.#next.disabled = typeof page?.next !== "string";
     setText(byId("page-number"), `page ${this.#afters.length + 1}`);
-    const hint = /[*?]/.test(prefix) ? " Patterns do not work here: type only the beginning, without * or ?." : "";
-    const none = prefix ? `No key begins with that.${hint}` : "No keys here.";
+    const none = prefix ? `No key begins with that.${hintFor(prefix)}` : "No keys here.";
     setText(byId("key-note"), this.poll.problem || (items.length ? "" : none));
     byId("canvas-keys").hidden = !(page && this.#canvasKeys && this.#foldsCanvas && CANVAS.startsWith(prefix));
     setText(byId("canvas-keys"), `Show the ${counted(this.#canvasKeys, "key")} of the stories, in ${CANVAS}`);
@@ -172,10 +179,11 @@ export class Listing {
     button.addEventListener("click", () => this.#watch(key));
     /** @param {Preview} item */
     const show = (item) => {
-      const ttl = item.ttl_ms === null ? "" : duration(item.ttl_ms);
+      const ttl = item.ttl_ms === null ? "" : ttlText(item.ttl_ms);
       const version = item.committed === false ? "pending" : `${item.version}`;
       const texts = [typeText(item), `${grouped(item.size_bytes)} B`, ttl, version];
       for (const [place, text] of texts.entries()) setText(cells[place], text);
+      cells[2].title = ttlInUnits(item.ttl_ms ?? 0);
       showText(value, valueText(item));
       value.title = spelled(valueText(item));
       button.ariaPressed = String(this.replicas.key.db === this.#db && this.replicas.key.key === key);

@@ -144,8 +144,10 @@ export class Pager {
       this.sheet.showTexts([]);
       return this.#showTurns(this.poll.problem);
     }
-    const isBeyondEnd = first.columns.length && pages.every(({ rows, next }) => !rows.length && next === null);
-    if (isBeyondEnd && this.#trail.length > 1) return this.#turn(this.#trail.slice(0, -1));
+    const isBeyondEnd = pages.every(({ text, rows, next }) => !text && !rows.length && next === null);
+    if (isBeyondEnd && this.#trail.length > 1)
+      return this.#turn(first.columns.length ? this.#trail.slice(0, -1) : [FIRST]);
+    this.sheet.root.classList.toggle("json", first.is_json);
     this.onKey?.(first.key);
     // The pages of two nodes may end at different positions. What follows the earlier end is on the next page.
     const ends = pages.flatMap(({ next }) => (next === null ? [] : [BigInt(next)]));

@@ -3,9 +3,10 @@
 // The dashboard decides which copy is newest (dashboard/newest.py). A node's own page has only that node's report.
 
 import { showText, spelled } from "./escapes.js";
+import { shortKey } from "./keys.js";
 import { Poll, read } from "./reports.js";
 import { element, plain, rich, write } from "./rich.js";
-import { byId, counted, keyText, Rows, setText, typeText, valueText } from "./texts.js";
+import { byId, counted, Rows, setText, typeText, valueText } from "./texts.js";
 import { spoken } from "./words.js";
 
 /** @import { Key, Member, NoReport, Preview, Report, Status } from "./reports.js" */
@@ -72,6 +73,11 @@ export class Replicas {
     [this.key, this.#isChosen, this.#absentSince] = [key ?? FIRST_KEY, key !== null, null];
   }
 
+  /** Whether the token with which the page reads the nodes allows writes. */
+  get mayWrite() {
+    return this.#newest?.may_write ?? true;
+  }
+
   /**
    * A text that changes whenever the newest data may have changed, so that nothing is read again in vain.
    * @param {boolean} [followsClock] whether it must also change each second
@@ -110,12 +116,13 @@ export class Replicas {
     const cards = (status?.members ?? []).map((member) => {
       const report = reports.find(({ node }) => node === member.name);
       const copy = report ? reportedCopy(report, newest, doubt) : inferredCopy(member, newest, this.#absentSince);
-      return { ...factsOf(member, /** @type {Status} */ (status), report, newest), ...copy };
+      return { ...factsOf(member, /** @type {Status} */ (status), report, newest, copy), ...copy };
     });
     this.cards.show(cards);
     setText(byId("key-source"), doubt === "may be old" ? "This list may lack the newest writes." : "");
     const sentence = this.poll.problem ? rich`${this.poll.problem}` : this.#sentence(cards, reports, doubt);
     if (byId("data-text").textContent !== plain(sentence)) write(byId("data-text"), sentence);
+    for (const quoted of byId("data-text").querySelectorAll("b")) quoted.dir ||= "auto";
     return cards;
   }
 
@@ -130,9 +137,10 @@ export class Replicas {
     if (!cards.length) return rich`Reading the cluster.`;
     if (newest.standing === "diverged") return rich`Only nodes with another history respond. Start the others.`;
     const { db, key } = this.key;
-    const name = rich`*${shortened(keyText(key))}*${db ? ` of database ${db}` : ""}`;
+    const name = rich`*${shortKey(key)}*${db ? ` of database ${db}` : ""}`;
     const wasSaved = answered(reports).some(({ item, standing }) => item && standing === "old");
     if (!newest.item && !wasSaved && !doubt) {
+      if (!this.mayWrite) return rich`${name} has no value. This page's token may only read.`;
       const hint = this.#isChosen ? "Write it" : "Write this key or any other";
       return rich`${name} has no value. _${hint}_, and see it arrive on each node.`;
     }
@@ -146,13 +154,6 @@ export class Replicas {
     const link = isPartial ? ". Its newest version is" : "";
     return rich`${name} ${state}${link} on ${where}${doubt ? `, and that ${doubt}` : ""}.`;
   }
-}
-
-/** @param {string} key decoded text */
-function shortened(key) {
-  const characters = [...key];
-  if (characters.length > SHORT_TEXT) characters.splice(SHORT_TEXT / 3, characters.length - SHORT_TEXT + 1, "…");
-  return spelled(characters.join(""));
 }
 
 /** @param {Preview | null} item */
@@ -225,16 +226,17 @@ function inferredCopy({ name }, own, absentSince) {
  * @param {Status} status
  * @param {Report | NoReport | undefined} report
  * @param {Report | undefined} newest
+ * @param {Copy} copy
  * @returns {NodeFacts}
  */
-function factsOf(member, status, report, newest) {
+function factsOf(member, status, report, newest, copy) {
   const isLeader = member.name === (newest?.role === "leader" ? newest.node : status.leader);
   const follower = status.followers.find(({ name }) => name === member.name);
   const seen = follower?.state === "unreachable" ? "unreachable" : FAULTS[follower?.state ?? ""];
   const fault = FAULTS[report?.state ?? ""] ?? seen ?? "";
   const claims = report?.problem === undefined && report?.role === "leader";
   const leads = fault ? "was the leader" : writesOf(member, status);
-  const follows = claims ? "still claims to lead" : lagOf(member, status, fault);
+  const follows = claims ? "still claims to lead" : lagText(lagOf(member, status, newest, copy), fault);
   const name = member.label || spoken(member.name);
   return { member, name, isLeader, isNewest: member.name === newest?.node, lag: isLeader ? leads : follows, fault };
 }
@@ -249,14 +251,28 @@ function writesOf({ name }, { node, summary }) {
 }
 
 /**
+ * How many versions a follower lacks; undefined if that is unknown. It is as recent as the rest of the card.
  * @param {Member} member
  * @param {Status} status
+ * @param {Report | undefined} newest
+ * @param {Copy} copy
+ */
+function lagOf({ name }, status, newest, { differs }) {
+  const follower = status.followers.find((each) => each.name === name);
+  if (follower?.lag_ms === null || !status.leader) return undefined;
+  const acknowledged = newest?.contiguous?.[name];
+  const polled = name === status.node ? status.lag.versions : follower?.lag_versions;
+  const versions = newest && acknowledged !== undefined ? newest.last_version - acknowledged : polled;
+  // The follower may have reported its replica just before it acknowledged the write that it lacked.
+  return versions === undefined ? undefined : Math.max(versions, differs ? 1 : 0);
+}
+
+/**
+ * @param {number | undefined} versions
  * @param {string} fault
  */
-function lagOf({ name }, status, fault) {
-  const follower = status.followers.find((each) => each.name === name);
-  const versions = name === status.node ? status.lag.versions : follower?.lag_versions;
-  if (versions === undefined || follower?.lag_ms === null || !status.leader) return "lag unknown";
+function lagText(versions, fault) {
+  if (versions === undefined) return "lag unknown";
   if (!versions) return fault ? "nothing missed yet" : "no lag";
   return `lag ${counted(versions, "version")}`; // `lag_ms` restarts with each acknowledgement, so it is not the age
 }

@@ -51,6 +51,7 @@ import { authorization, tokenProblem } from "./token.js";
  * @property {number} uptime_s
  * @property {number} http_commands
  * @property {number} redis_commands
+ * @property {boolean} [may_write] A node of the previous release does not send it.
  * @property {Preview | null} item
  * @property {boolean} committed
  * @property {string[]} holders

@@ -1,13 +1,17 @@
 // @ts-check
 // Sizes, times and values in words, and elements that keep their focus and selection while the data changes.
 
-import { decoded, nodesOf, spelled } from "./escapes.js";
-import { element } from "./rich.js";
+import { decoded } from "./escapes.js";
 import { grouped } from "./words.js";
 
 /** @import { Preview } from "./reports.js" */
 
-const KEY_END = 12;
+const UNITS = /** @type {const} */ ([
+  ["d", 86400],
+  ["h", 3600],
+  ["min", 60],
+  ["s", 1],
+]);
 
 /** @param {string} id */
 export const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
@@ -33,12 +37,25 @@ export function size(bytes) {
   return `${number.toFixed(power && number < 10 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
 }
 
-/** @param {number} ms */
-export function duration(ms) {
-  if (ms < 1000) return `${Math.round(ms)} ms`;
-  if (ms < 120e3) return `${Math.round(ms / 1e3)} s`;
-  if (ms < 7200e3) return `${Math.round(ms / 60e3)} min`;
-  return ms < 172800e3 ? `${Math.round(ms / 3600e3)} h` : counted(ms / 86400e3, "day");
+/**
+ * A TTL in seconds, as the command `TTL` gives it.
+ * @param {number} ms
+ */
+export const ttlText = (ms) => (ms < 1000 ? `${ms} ms` : `${grouped(ms / 1000)} s`);
+
+/**
+ * A TTL in days, hours, minutes and seconds; empty if it is less than a minute.
+ * @param {number} ms
+ */
+export function ttlInUnits(ms) {
+  let left = Math.round(ms / 1000);
+  if (left < 60) return "";
+  const parts = UNITS.flatMap(([unit, seconds]) => {
+    const count = Math.floor(left / seconds);
+    left %= seconds;
+    return count ? [`${grouped(count)} ${unit}`] : [];
+  });
+  return parts.join(" ");
 }
 
 /**
@@ -46,21 +63,6 @@ export function duration(ms) {
  * @param {string} text
  */
 export const visible = (text) => (/^$|^[\s"]|\s$/.test(text) ? `"${text}"` : text);
-
-/** @param {string} key */
-export const keyText = (key) => visible(decoded(key));
-
-/**
- * A button with the name of a key. If that is too long, its middle is left out: keys often differ only at the end.
- * @param {string} key
- */
-export function keyButton(key) {
-  const characters = [...keyText(key)];
-  const parts = [characters.slice(0, -KEY_END), characters.slice(-KEY_END)].map((part) => part.join(""));
-  const name = spelled(keyText(key));
-  const properties = { type: "button", className: "key", title: name, ariaLabel: name };
-  return element("button", properties, ...parts.map((part) => element("bdi", {}, ...nodesOf(part))));
-}
 
 /**
  * The beginning of a value as decoded text. A string is in quotes if it could be taken for a JSON number or constant.

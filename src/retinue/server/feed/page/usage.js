@@ -1,8 +1,9 @@
 // @ts-check
 // How much the cluster is used: its data against the limit, commands a second, and the longest lists.
 
+import { keyButton } from "./keys.js";
 import { element } from "./rich.js";
-import { byId, keyButton, Rows, setText, size } from "./texts.js";
+import { byId, Rows, setText, size } from "./texts.js";
 import { grouped } from "./words.js";
 
 /** @import { Key, Keyspace, Report, Status } from "./reports.js" */

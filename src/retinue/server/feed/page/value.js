@@ -1,10 +1,11 @@
 // @ts-check
 // The chosen key with its whole name and value, compared with a node that differs. Without a value: how to write one.
 
-import { decoded, hasBytes, showText } from "./escapes.js";
+import { showText } from "./escapes.js";
+import { keyNodes, keyText, segmentOf } from "./keys.js";
 import { Pager } from "./pager.js";
 import { commands } from "./requests.js";
-import { byId, counted, duration, keyText, setText, typeText } from "./texts.js";
+import { byId, counted, setText, ttlInUnits, ttlText, typeText } from "./texts.js";
 import { token, withToken } from "./token.js";
 
 /** @import { Card } from "./replicas.js" */
@@ -12,9 +13,12 @@ import { token, withToken } from "./token.js";
 
 const LASTING_MS = 1000; // a node that differs for less is only waiting for a write that is on its way
 
+/** @param {string} text */
+const showHeading = (text) => showText(byId("value-key"), text, keyNodes);
+
 export class Value {
   #compare = /** @type {HTMLSelectElement} */ (byId("compare"));
-  #value = new Pager(byId("value-pages"), { groups: false, onKey: (key) => showText(byId("value-key"), keyText(key)) });
+  #value = new Pager(byId("value-pages"), { groups: false, onKey: (key) => showHeading(keyText(key)) });
   #groups = new Pager(byId("group-pages"), { groups: true });
   /** @type {Map<string, number>} since when each node differs */
   #since = new Map();
@@ -39,9 +43,9 @@ export class Value {
    * @param {Key} key
    * @param {Card[]} cards
    * @param {Status | null} status
-   * @param {boolean} isDashboard whether the page is the dashboard's, and not a node's own
+   * @param {{ isDashboard: boolean, mayWrite: boolean }} page whether it is the dashboard's, and its token allows writes
    */
-  show(key, cards, status, isDashboard) {
+  show(key, cards, status, { isDashboard, mayWrite }) {
     const newest = cards.find((card) => card.isNewest);
     if (key !== this.#key) [this.#key, this.#since, this.#chosen] = [key, new Map(), null];
     const other = this.#offer(cards.filter((card) => card.differs && card.item && !card.isNewest));
@@ -53,10 +57,10 @@ export class Value {
     const sources = sides.map(({ member, name, item }) => ({ node: member.name, name, version: item.version }));
     const type = sides[0]?.item.type ?? "";
     this.#value.follow(key, type, sources);
-    if (byId("value-pages").hidden) showText(byId("value-key"), newest ? keyText(key.key) : "No key to show");
+    if (byId("value-pages").hidden) showHeading(newest ? keyText(key.key) : "No key to show");
     this.#groups.follow(key, type, sides.some(({ item }) => item.groups) ? sources : []);
     setText(byId("value-facts"), sides[0] ? factsOf(sides[0]) : newest ? "It has no value." : "");
-    showCommand(newest && !first && status ? commandFor(key, status, isDashboard) : "");
+    showCommand(newest && !first && status && mayWrite ? commandFor(key, status, isDashboard) : "");
   }
 
   /**
@@ -81,7 +85,8 @@ export class Value {
 /** @param {Card & { item: import("./reports.js").Preview }} card */
 function factsOf({ item, name, isNewest }) {
   const facts = [typeText(item), counted(item.size_bytes, "byte"), `version ${item.version}`];
-  if (item.ttl_ms !== null) facts.push(`expires in ${duration(item.ttl_ms)}`);
+  const inUnits = ttlInUnits(item.ttl_ms ?? 0);
+  if (item.ttl_ms !== null) facts.push(`expires in ${ttlText(item.ttl_ms)}${inUnits && ` (${inUnits})`}`);
   return `${isNewest ? "On" : "Not the newest value. On"} ${name}: ${facts.join(", ")}`;
 }
 
@@ -92,9 +97,9 @@ function factsOf({ item, name, isNewest }) {
  * @param {boolean} isDashboard
  */
 function commandFor({ db, key }, { members, node, leader }, isDashboard) {
-  const text = decoded(key);
-  if (["", ".", ".."].includes(text) || hasBytes(text)) return "";
-  const path = `/kv/${encodeURIComponent(text)}${db ? `?db=${db}` : ""}`;
+  const segment = segmentOf(key);
+  if (!segment) return "";
+  const path = `/kv/${segment}${db ? `?db=${db}` : ""}`;
   // A follower takes no writes, and the dashboard none without its token.
   const takesWrites = isDashboard ? token : node === leader;
   const leaderUrl = members.find(({ name }) => name === leader)?.url;
