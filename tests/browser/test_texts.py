@@ -32,6 +32,22 @@ ROUND_TRIPS = """async (keys) => {
     });
 }"""
 
+NUMBER_IS_LAST = r"""(place) => {
+    const lefts = {};
+    const texts = document.createTreeWalker(document.querySelector(place), NodeFilter.SHOW_TEXT);
+    while (texts.nextNode()) {
+        for (const [name, pattern] of [["word", /\p{Script=Arabic}/u], ["number", /\d/]]) {
+            const at = texts.currentNode.data.search(pattern);
+            if (at < 0) continue;
+            const range = new Range();
+            range.setStart(texts.currentNode, at);
+            range.setEnd(texts.currentNode, at + 1);
+            lefts[name] = range.getBoundingClientRect().left;
+        }
+    }
+    return lefts.word < lefts.number;
+}"""
+
 
 def test_any_key_is_found_by_the_text_that_shows_it_and_by_its_address(scripts):
     @settings(max_examples=20, deadline=None)
@@ -97,6 +113,20 @@ def test_text_in_any_script_is_neither_escaped_nor_torn_apart(cluster, client, a
     cluster.leader("PATCH", "/config", {"cut": ["follower2"]}).checked()
     client.set("job", f"a {COOK}")
     expect(page.locator("#value mark")).to_have_text([COOK, CODER])
+
+
+def test_right_to_left_words_do_not_reorder_a_key_or_json(client, address, open_page):
+    client.set("user:محمد:42", '{"العمر": 7}')
+    page = open_page(f"{address}#data&key=user:محمد:42").page
+    for place in "#key-rows .key", "#value-key", "#data-text b", "#value pre":
+        expect(page.locator(place).first).to_contain_text(re.compile("42|7"))
+        assert page.evaluate(NUMBER_IS_LAST, place), place
+
+
+def test_a_binary_key_keeps_its_beginning_in_the_list(client, address, open_page):
+    client.set(b"sess:" + b"\xff" * 16, 1)
+    page = open_page(f"{address}#data").page
+    expect(page.locator("#key-rows .key bdi")).to_have_text(["sess:" + r"\xff" * 13, r"\xff" * 3])
 
 
 def test_a_value_that_ends_before_the_open_page_is_shown_from_its_start(client, address, open_page):

@@ -2,6 +2,7 @@
 // Keys as the page shows them and as the user types them. Each is the exact inverse of the other.
 // `\xNN` is a byte. Backslashes stand for themselves, except directly before `xNN`, where two stand for one.
 
+import { hasRightToLeft, orderKey } from "./directions.js";
 import { byteOf, bytesOf, decoded, encoded, graphemesOf, nodesOf, spelled } from "./escapes.js";
 import { element } from "./rich.js";
 import { visible } from "./texts.js";
@@ -12,7 +13,6 @@ const HTTP_KEY_BYTES = 1024;
 const BEFORE_BYTE = /\\+(?=x[0-9a-fA-F]{2}|[\udc00-\udcff])/gu;
 const TYPED_BYTE = /(\\+)x([0-9a-fA-F]{2})/g;
 const UNUSUAL_SPACE = /((?! )\p{Zs})/u;
-const RIGHT_TO_LEFT = /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\u{10800}-\u{10fff}\u{1e800}-\u{1efff}]/u;
 
 /**
  * A key as the page shows it, as decoded text.
@@ -68,11 +68,14 @@ export const keyNodes = (text) =>
  * The text of a key as its beginning and its last characters, which stay in sight: keys often differ only at the end.
  * Text that runs from right to left stays in one part, because its parts would change places and lose their joins.
  * @param {string} key with the escapes of the nodes
- * @param {number} end how many characters the second part has
+ * @param {number} end how many characters the second part has on the screen, where a byte takes four
  */
 function partsOf(key, end) {
   const characters = graphemesOf(keyText(key));
-  return RIGHT_TO_LEFT.test(key) ? [characters] : [characters.slice(0, -end), characters.slice(-end)];
+  if (hasRightToLeft(key)) return [characters];
+  const last = characters.slice(-end);
+  while (graphemesOf(spelled(last.join(""))).length > end) last.shift();
+  return [characters.slice(0, characters.length - last.length), last];
 }
 
 /**
@@ -81,6 +84,7 @@ function partsOf(key, end) {
  */
 export function keyButton(key) {
   const parts = partsOf(key, KEY_END).map((part) => element("bdi", {}, ...keyNodes(part.join(""))));
+  parts.forEach(orderKey);
   const name = typedOf(key);
   return element("button", { type: "button", className: "key", title: name, ariaLabel: name }, ...parts);
 }
@@ -92,6 +96,6 @@ export function keyButton(key) {
 export function shortKey(key) {
   const kept = SHORT_KEY / 3;
   const [beginning = [], end] = partsOf(key, SHORT_KEY - kept - 1);
-  if (!end || beginning.length + end.length <= SHORT_KEY) return typedOf(key);
+  if (!end || beginning.length <= kept + 1) return typedOf(key);
   return spelled([...beginning.slice(0, kept), "…", ...end].join(""));
 }

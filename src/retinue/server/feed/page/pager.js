@@ -2,6 +2,7 @@
 // Turns the pages of one value, on one node or on two at once. It reads a page again only when the value has changed.
 
 import { mergedRows } from "./differences.js";
+import { orderJson } from "./directions.js";
 import { decodedLines } from "./escapes.js";
 import { hexDump, isBinary } from "./hex.js";
 import { AT_START, indented } from "./indent.js";
@@ -162,6 +163,7 @@ export class Pager {
     }
     this.#isSeeking = false;
     page.show();
+    if (first.is_json) this.sheet.root.querySelectorAll("pre").forEach(orderJson);
     const same = pages.length > 1 && !page.differs ? "No difference on this page." : "";
     this.#showTurns([page.note, same].filter(Boolean).join(" "));
   }

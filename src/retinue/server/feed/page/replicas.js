@@ -2,6 +2,7 @@
 // One key on every node, side by side: a card for each member, with its address, role and lag.
 // The dashboard decides which copy is newest (dashboard/newest.py). A node's own page has only that node's report.
 
+import { orderKey } from "./directions.js";
 import { showText, spelled } from "./escapes.js";
 import { shortKey } from "./keys.js";
 import { Poll, read } from "./reports.js";
@@ -122,7 +123,10 @@ export class Replicas {
     setText(byId("key-source"), doubt === "may be old" ? "This list may lack the newest writes." : "");
     const sentence = this.poll.problem ? rich`${this.poll.problem}` : this.#sentence(cards, reports, doubt);
     if (byId("data-text").textContent !== plain(sentence)) write(byId("data-text"), sentence);
-    for (const quoted of byId("data-text").querySelectorAll("b")) quoted.dir ||= "auto";
+    for (const quoted of byId("data-text").querySelectorAll("b")) {
+      quoted.dir ||= "auto";
+      orderKey(quoted);
+    }
     return cards;
   }
 
@@ -292,6 +296,7 @@ function makeCard() {
     crown.hidden = !card.isLeader || Boolean(fault);
     setText(role, fault);
     showText(value, item ? valueText(item) : item === null ? "no value" : "unknown");
+    value.parentElement.dir = value.matches(":dir(rtl)") ? "rtl" : "ltr"; // for the side of the ellipsis
     value.parentElement.classList.toggle("long", value.textContent.length > 14);
     setText(note, card.note);
     setText(lag, card.lag);

@@ -1,6 +1,7 @@
 // @ts-check
 // The chosen key with its whole name and value, compared with a node that differs. Without a value: how to write one.
 
+import { orderKey } from "./directions.js";
 import { showText } from "./escapes.js";
 import { keyNodes, keyText, segmentOf } from "./keys.js";
 import { Pager } from "./pager.js";
@@ -14,7 +15,10 @@ import { token, withToken } from "./token.js";
 const LASTING_MS = 1000; // a node that differs for less is only waiting for a write that is on its way
 
 /** @param {string} text */
-const showHeading = (text) => showText(byId("value-key"), text, keyNodes);
+function showHeading(text) {
+  showText(byId("value-key"), text, keyNodes);
+  orderKey(byId("value-key"));
+}
 
 export class Value {
   #compare = /** @type {HTMLSelectElement} */ (byId("compare"));
