@@ -2,6 +2,7 @@
 // Turns the pages of one value, on one node or on two at once. It reads a page again only when the value has changed.
 
 import { mergedRows } from "./differences.js";
+import { orderJson } from "./directions.js";
 import { decodedLines } from "./escapes.js";
 import { hexDump, isBinary } from "./hex.js";
 import { AT_START, indented } from "./indent.js";
@@ -144,8 +145,10 @@ export class Pager {
       this.sheet.showTexts([]);
       return this.#showTurns(this.poll.problem);
     }
-    const isBeyondEnd = first.columns.length && pages.every(({ rows, next }) => !rows.length && next === null);
-    if (isBeyondEnd && this.#trail.length > 1) return this.#turn(this.#trail.slice(0, -1));
+    const isBeyondEnd = pages.every(({ text, rows, next }) => !text && !rows.length && next === null);
+    if (isBeyondEnd && this.#trail.length > 1)
+      return this.#turn(first.columns.length ? this.#trail.slice(0, -1) : [FIRST]);
+    this.sheet.root.classList.toggle("json", first.is_json);
     this.onKey?.(first.key);
     // The pages of two nodes may end at different positions. What follows the earlier end is on the next page.
     const ends = pages.flatMap(({ next }) => (next === null ? [] : [BigInt(next)]));
@@ -160,6 +163,7 @@ export class Pager {
     }
     this.#isSeeking = false;
     page.show();
+    if (first.is_json) this.sheet.root.querySelectorAll("pre").forEach(orderJson);
     const same = pages.length > 1 && !page.differs ? "No difference on this page." : "";
     this.#showTurns([page.note, same].filter(Boolean).join(" "));
   }
