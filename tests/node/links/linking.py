@@ -50,7 +50,7 @@ class LinkedNode:
             on_event=on_event or self.events.append,
             on_received=self._on_received,
             on_members=self._on_members,
-            on_delays=lambda caller, delays: self.delays.update({caller: delays}),
+            on_delays=lambda caller, delays, stamp: self.delays.update({caller: delays}),
         )
 
     def _identity(self) -> PeerIdentity:

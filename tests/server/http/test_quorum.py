@@ -153,3 +153,14 @@ def test_a_conflicting_concurrent_patch_reports_what_was_applied(own_cluster: Cl
     assert reply.json()["outcome"] == "committed"
     in_force = leader("GET", "/config").json()
     assert (in_force["write_quorum"], in_force["min_delay_ms"], in_force["max_delay_ms"]) == (1, 0, 20)
+
+
+def test_a_change_of_the_quorum_that_fails_says_whether_it_can_still_come(own_cluster: Cluster, monkeypatch) -> None:
+    leader = own_cluster.leader
+    monkeypatch.setattr("retinue.node.admin.control.CONFIGURE_TIMEOUT_MS", 50.0)
+    with own_cluster.holding_back():
+        undecided = leader("PATCH", "/config", {"write_quorum": 1}).json()
+    assert undecided["outcome"] == "unknown"
+    assert undecided["detail"].startswith("The write quorum may still change to 1: the change needs 2 followers")
+    wait_until(lambda: leader.node.replica.leadership.reconfiguration.change is None)
+    assert leader("GET", "/config").json()["write_quorum"] == 1

@@ -1,4 +1,4 @@
-"""Errors for refused changes of the members and the metadata. They call nodes by the operator's labels."""
+"""Errors for refused changes of the members, the metadata and the write quorum. They call nodes by their labels."""
 
 from retinue.core.entries import Location
 from retinue.core.events import Outcome, Reach, Reason, Result
@@ -12,6 +12,11 @@ _CONFLICTS = {
     Reason.NOT_FOLLOWER: "{name} is not a follower of this cluster any more: list the members.",
     Reason.NO_NUMBER_LEFT: "This cluster has had its last member: replace one, or restore a backup as a new cluster.",
     Reason.TIMEOUT: "Nothing was changed, because the followers did not catch up in time: try again.",
+}
+_QUORUM_REFUSALS = {
+    Reason.BUSY: "another change of the cluster is in progress. Try again when it is done.",
+    Reason.RECOVERING: "the leader is new, and not ready yet. Try again shortly.",
+    Reason.DISK_LOW: "the leader's disk is nearly full. Free some space on it, and repeat the change.",
 }
 
 
@@ -69,3 +74,39 @@ def change_error(
         if reason in _CONFLICTS
         else write_error(result, "", cluster.leader_url(), cluster.naming)
     )
+
+
+def quorum_change_error(cluster: ClusterView, result: Result, wanted: int) -> RetinueError:
+    """The error for a change of the write quorum to `wanted` that the core has not committed.
+
+    It has the class and the fields of a write's error, and says whether the change can still take effect.
+    """
+    error = write_error(result, "", cluster.leader_url(), cluster.naming)
+    if result.outcome is Outcome.UNKNOWN:
+        detail = f"The write quorum may still change to {wanted}: {_why_undecided(result)}"
+    else:
+        detail = f"The write quorum was not changed to {wanted}: {_why_refused(cluster, result, wanted)}"
+    return type(error)(detail, **error.fields)
+
+
+def _why_undecided(result: Result) -> str:
+    if result.reason is Reason.DISK_LOW:
+        return "the leader's disk is full. Free some space on it, and repeat the change."
+    if result.reason is Reason.TIMEOUT:
+        return (
+            f"the change needs {result.required} followers, and waits for those that have not acknowledged it. Bring "
+            "back the followers that `retinue status` shows as down or behind."
+        )
+    return "this node stopped leading during the change. Repeat it on the new leader."
+
+
+def _why_refused(cluster: ClusterView, result: Result, wanted: int) -> str:
+    if result.reach is not None:
+        lack = lack_of_followers(result.reach, result.required, cluster.naming)
+        return f"a change needs enough followers for both the old and the new quorum. {lack} Then repeat the change."
+    if result.reason is Reason.TIMEOUT:
+        return (
+            f"the change needs {wanted} followers that have all the data, and fewer caught up in time. Repeat it when "
+            "`retinue status` shows that they have."
+        )
+    return _QUORUM_REFUSALS.get(result.reason, "this node does not lead. Repeat the change on the leader.")

@@ -8,12 +8,12 @@ from msgspec.structs import replace
 
 from retinue.core.events import ConfigureRequested, Outcome, PromoteRequested
 from retinue.errors import InvalidValue, SettingsConflict
-from retinue.node.admin.change_errors import change_error
+from retinue.node.admin.change_errors import quorum_change_error
 from retinue.node.driver.driver import Driver
 from retinue.node.links.network import NetworkPatch, check_peer
 from retinue.node.memory import MemoryMonitor
 from retinue.node.naming import epoch_note
-from retinue.node.refusals import lack_of_followers, not_leader, takeover_error, write_error
+from retinue.node.refusals import lack_of_followers, not_leader, takeover_error
 from retinue.node.storage import consent
 from retinue.node.storage.directory import mapped_errors
 from retinue.node.view import ClusterView
@@ -72,13 +72,13 @@ class Control:
         A leader publishes the delays: responsive followers have them when this returns. Everything is validated before
         anything changes. Raises `InvalidValue`, `SettingsConflict`, `NotLeader`, and the errors of a write.
         """
-        self._driver.adopt_delays()  # Adopted later, the leader's delays would undo this change.
+        self._driver.delays.follow_leader()  # Adopted later, the leader's delays would undo this change.
         peers = tuple(member.name for member in self._cluster.members if member.name != self._cluster.name)
         network = _by_member_names(network, {self._cluster.naming.name(name): name for name in peers})
         copy(self._driver.network).configure(network, peers)
         if write_quorum is not UNSET:
             await self._set_quorum(acknowledgements(write_quorum, len(peers)), len(peers))
-        was_held_back = self._driver.network.is_held_back
+        was_held_back, old_delays = self._driver.network.is_held_back, self._driver.network.delays
         try:
             self._driver.network.configure(network, peers)
         except SettingsConflict:
@@ -87,6 +87,8 @@ class Control:
                 "in force, the rest is not. Send the rest again.",
                 outcome="committed",
             ) from None
+        if self._driver.network.delays != old_delays:
+            self._driver.delays.record_change()
         if was_held_back and not self._driver.network.is_held_back:
             self._driver.peers.reset_links()  # On a new link, the leader sends what is missing without a timeout.
         self._driver.pace()
@@ -99,12 +101,8 @@ class Control:
         if quorum > followers:
             raise InvalidValue(f"write_quorum must be a whole number from 0 to {followers}, the number of followers.")
         result = await self._driver.call(ConfigureRequested(0, quorum, self._driver.now_ms + CONFIGURE_TIMEOUT_MS))
-        if result.outcome is Outcome.UNKNOWN:
-            error = change_error(self._cluster, result)
-            error.fields |= write_error(result, "", None).fields
-            raise error
         if result.outcome is not Outcome.COMMITTED:
-            raise write_error(result, "", self._cluster.leader_url(), self._cluster.naming)
+            raise quorum_change_error(self._cluster, result, quorum)
 
     async def _wait_for_quorum(self, deadline: float) -> None:
         """Wait until enough followers are reachable for a write: the next request after a promotion is usually one."""

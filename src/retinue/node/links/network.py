@@ -13,7 +13,7 @@ conditions unless one overrides them. They can be changed at run time.
   follower that counts as healthy, which serves ever older data.
 
 Only a leader sends entries, so its delays are those of the cluster. Its followers adopt them, and simulate the same
-when they lead. Everything else stays local to the node on which it is set.
+when they lead (`node/driver/cluster_delays.py`). Everything else stays local to the node on which it is set.
 
 Bandwidth, duplication and correlated delays are not simulated. With a seed, the draws of one link depend only on the
 seed and the peer's name, never on the traffic of other links.
@@ -118,6 +118,20 @@ class NetworkPatch(msgspec.Struct, forbid_unknown_fields=True):
     held_back: Annotated[bool, Meta(description="Whether this node drops all writes of its leader.")] | UnsetType = (
         UNSET
     )
+
+
+class DelayStamp(msgspec.Struct, frozen=True, array_like=True):
+    """The place of a node's delays among the changes of the cluster's. The default is that of a node at its start."""
+
+    epoch: int = 0
+    number: int = 0
+    settings: dict[str, int] = {}
+    """For each node that has led, a checksum of the delays in its settings at that time."""
+
+    @property
+    def order(self) -> tuple[int, int]:
+        """A value that is greater for a later change."""
+        return self.epoch, self.number
 
 
 def fixed_delays(delays_ms: Mapping[str, float]) -> dict[str, LinkPatch | None]:
