@@ -1,6 +1,11 @@
 #!/usr/bin/env bash
 # Entry point for setup, the local cluster, tests and measurements: ./run.sh help
 # It keeps to bash 3.2 and to options that BSD's tools have too, for macOS.
+if [ -z "${BASH_VERSION:-}" ]; then # as with `sh run.sh`
+    command -v bash >/dev/null && exec bash "$0" "$@"
+    echo 'run.sh: This script needs bash: install it, and run ./run.sh again.' >&2
+    exit 2
+fi
 set -euo pipefail
 
 # The absolute path of a file, without symbolic links; nothing if the file is missing.
@@ -56,17 +61,19 @@ usage() {
   test tests/test_integration.py [--url URL]
                             the integration test, on a cluster of its own or on a running one; it needs only pytest
   perf (or analyze) [OPTION...]
-                            measure write latency at write quorum 1 to 5, compare the replicas, and write a report (a
-                            minute or two); it reads MIN_DELAY, MAX_DELAY and DISTANCES
+                            measure write latency at write quorum 1 to 5, compare the replicas, and write a report with
+                            the plot and the race (a minute or two); it reads MIN_DELAY, MAX_DELAY and DISTANCES
   check DIR...              find what is wrong with solutions of the exercise (needs Docker; a few minutes each)
   retinue ARGUMENT...       the retinue command itself, such as: ./run.sh retinue get color
+                            a subcommand that is not listed here needs no `retinue` before it: ./run.sh verify
                             more experiments: ./run.sh retinue lab --help, ./run.sh retinue lab throughput --quick
   docs [build]              serve the manual with search on http://127.0.0.1:7800, or build that site in build/site
   help                      this text
 
 start, restart and restore read WRITE_QUORUM, MIN_DELAY, MAX_DELAY (milliseconds), DISTANCES (such as 1,2,20,40,90: near
 and far followers), FOLLOWER_COUNT, PORT (the leader's, followers count up) and DATA_DIR from the environment, and every
-other setting of docs/reference/settings.md. The cluster keeps them, but a stop ends the delays. --unset NAME drops one.
+other setting of docs/reference/settings.md. They may also follow the subcommand: ./run.sh restart WRITE_QUORUM=2
+The cluster keeps them, but a stop ends the delays. --unset NAME drops one.
 TEXT
 }
 
@@ -320,8 +327,5 @@ retinue) run_retinue "$@" ;;
 docs) run_docs "$@" ;;
 test) run_tests "$@" ;;
 help | -h | --help) usage ;;
-*)
-    usage >&2
-    fail "Unknown subcommand: $subcommand." 2
-    ;;
+*) run_retinue "$subcommand" "$@" ;;
 esac

@@ -173,6 +173,12 @@ def test_the_other_subcommands(shell: Shell, tmp_path: Path) -> None:
     assert (folder / "report.html").is_file()
 
 
+def test_sh_runs_the_script_and_other_subcommands_reach_retinue(tmp_path: Path) -> None:
+    shell = Shell(Path("sh"), tmp_path)
+    done = shell(str(ROOT / "run.sh"), "verify", "--help")
+    assert (done.returncode, done.stdout.split()[:3]) == (0, ["usage:", "retinue", "verify"]), done.stderr
+
+
 def tools_without_python(directory: Path) -> Path:
     """A directory with what run.sh calls, for a PATH without any Python."""
     for tool in ("bash", "cat", "cksum", "dirname", "readlink", "rm"):

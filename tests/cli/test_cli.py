@@ -239,10 +239,10 @@ def test_scan_reads_all_pages(make_node: MakeNode, capsys: pytest.CaptureFixture
 @pytest.mark.parametrize(
     ("status", "first"),
     [
-        ({"role": "leader", "serving": True}, "a leads in epoch 7"),
-        ({"role": "leader", "lag": {"ms": 0}}, "a leads in epoch 7, and is not serving yet"),
-        ({"role": "follower", "leader": "b", "leader_url": "http://b:1"}, "a follows b at http://b:1 in epoch 7"),
-        ({"role": "follower", "leader": None}, "a has no leader in epoch 7"),
+        ({"role": "leader", "serving": True}, "a leads"),
+        ({"role": "leader", "lag": {"ms": 0}}, "a leads, and is not serving yet"),
+        ({"role": "follower", "leader": "b", "leader_url": "http://b:1"}, "a follows b at http://b:1"),
+        ({"role": "follower", "leader": None}, "a has no leader"),
     ],
 )
 def test_status_starts_with_the_leader(

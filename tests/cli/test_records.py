@@ -416,7 +416,10 @@ def test_a_load_and_an_export_survive_a_failover(retinue_cluster, tmp_path):
 
 @pytest.mark.parametrize(
     ("words", "meant"),
-    [("set a b", "put"), ("SET", "put"), ("import", "load"), ("stauts", "status"), ("member ad", "member add")],
+    [
+        *[("set a b", "put"), ("SET", "put"), ("import", "load"), ("stauts", "status"), ("member ad", "member add")],
+        *[(words, "lab quorum --preset classic") for words in ("perf", "plot", "race", "lab perf")],
+    ],
 )
 def test_an_unknown_subcommand_gets_a_suggestion(capsys, words, meant):
     with pytest.raises(SystemExit) as stopped:

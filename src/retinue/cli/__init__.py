@@ -67,7 +67,7 @@ LABORATORY = {
     "simulate": ("retinue.lab.simulator.command", "run whole clusters on virtual time and check every guarantee"),
     "check": ("retinue.lab.grader.command", "find what is wrong with a solution of the leader-and-followers exercise"),
     "verify": ("retinue.lab.verify", "compare every node of a running cluster with its leader"),
-    "lab": ("retinue.lab.command", "experiments: what a write quorum costs, and what it saves"),
+    "lab": ("retinue.lab.command", "experiments, such as `lab quorum` (perf): the latency plot and the race"),
     "bench": ("retinue.cli.bench", "measure latency and throughput of a cluster; see also `lab throughput`"),
 }
 """The laboratory's subcommands. Their modules define `add_arguments(parser)` and `run(parsed) -> int`."""

@@ -24,6 +24,10 @@ A node takes each setting from the first of these places that has it:
 3. The file that `--config FILE` names. This is a TOML file, or an env file with one `name = value` on each line.
 4. The default.
 
+Every name of a setting works, in upper or lower case, in a file, in `retinue config`, in `PATCH /config` and as a
+keyword of `LocalCluster`. A subcommand that has a setting's flag also takes it as `NAME=VALUE`, as in
+`retinue restart WRITE_QUORUM=2 MAX_DELAY=800`.
+
 If two variables give one setting different values, the node does not start. An empty variable counts as unset.
 
 The variables of the settings for tokens, TLS and the peer secret all work without the prefix too, as `REQUIRE_TOKEN`

@@ -14,6 +14,7 @@ from retinue.cli.options import (
     given_settings,
     warn_of_unknown_variables,
 )
+from retinue.cli.setting_words import FOLLOWER_COUNT_NAMES
 from retinue.client.cluster_url import DEFAULT_PORT
 from retinue.cluster.local import folders, holders
 from retinue.cluster.local import state as cluster_state
@@ -26,7 +27,6 @@ from retinue.plumbing.settings import (
     DATA_PARENT,
     DEFINITIONS,
     HTTP_PORT_MAX,
-    PREFIX,
     RANDOM_DELAYS,
     SIMULATED_NETWORK,
     collect,
@@ -35,7 +35,6 @@ from retinue.plumbing.settings import (
 )
 
 MAX_FOLLOWERS = 99
-FOLLOWER_COUNT_NAMES = (f"{PREFIX}FOLLOWER_COUNT", "FOLLOWER_COUNT")
 
 _GIVEN_BY_CLUSTER = PER_NODE - {"port", "data_dir"}
 

@@ -16,7 +16,7 @@ import os
 import re
 import socket
 import tomllib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -84,6 +84,8 @@ Distribution = Literal["uniform", "fixed", "exponential", "lognormal"]
 RANDOM_DELAYS = ("min_delay_ms", "max_delay_ms", "delay_distribution")
 """The settings of random network delays, which cannot be combined with `distances_ms`."""
 SIMULATED_NETWORK = (*RANDOM_DELAYS, "distances_ms", "loss", "in_order_delivery", "seed")
+NETWORK_FAULTS = ("links", "cut", "held_back")
+"""The fields of `PATCH /config` that are no settings, because only a running node has them."""
 FILES_BY_PROTECTION = {
     "tls": ("peer_secret_file", "tls_cert_file", "tls_key_file"),
     "require_token": ("peer_secret_file",),
@@ -741,10 +743,7 @@ def collect(
     """Return the explicit values, each validated on its own, and the flag or variable that each came from."""
     values: dict[str, Any] = {}
     sources: dict[str, str] = {}
-    in_file: dict[str, list[tuple[str, Any]]] = {}
-    for name, value in _read_file(toml_path) if toml_path is not None else []:
-        if setting := named(name):
-            in_file.setdefault(setting.name, []).append((name, value))
+    in_file = _by_setting(_read_file(toml_path) if toml_path is not None else [])
     for definition in DEFINITIONS:
         found = _common_value(definition, _from_environment(definition, environ))
         if flags.get(definition.name) is not None:
@@ -760,6 +759,36 @@ def named(name: str) -> Setting | None:
     """Find a setting by its name or an environment name, case-insensitive and with dashes for underscores."""
     wanted = name.upper().replace("-", "_")
     return next((d for d in DEFINITIONS if wanted in d.environment or PREFIX + wanted in d.environment), None)
+
+
+def by_own_names[T](given: Iterable[tuple[str, T]], others: Collection[str] = ()) -> dict[str, T]:
+    """The given values by the settings' own names, whichever name of a setting each was given under.
+
+    `others` are further names that are allowed, and stay as they are. Raises `SettingsError` for any other name, and
+    for conflicting values of one setting.
+    """
+    values = {}
+    for name, group in _by_setting(given).items():
+        if (setting := named(name)) is None and name not in others:
+            raise unknown_setting(name, *others)
+        if setting is not None and len(group) > 1:
+            _common_value(setting, group)
+        values[name] = group[-1][1]
+    return values
+
+
+def _by_setting[T](given: Iterable[tuple[str, T]]) -> dict[str, list[tuple[str, T]]]:
+    """Group names and values by the own name of their setting. A name of no setting is a group of its own."""
+    groups: dict[str, list[tuple[str, T]]] = {}
+    for name, value in given:
+        setting = named(name)
+        groups.setdefault(name if setting is None else setting.name, []).append((name, value))
+    return groups
+
+
+def unknown_setting(name: str, *others: str) -> SettingsError:
+    """The error for a name that belongs to no setting, and is none of `others`."""
+    return SettingsError(f"{name} is not a setting: {suggestion_for(name, *others)}")
 
 
 def suggestion_for(name: str, *others: str) -> str:

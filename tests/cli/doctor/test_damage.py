@@ -160,7 +160,7 @@ def test_a_running_node_shows_its_scrubs_and_its_healing(start_cluster, doctor, 
     (cluster.node_dir("leader") / "retinue.db").write_bytes(b"")
     wait_until(lambda: "warn   leader had damaged files" in doctor(url)[1], poll_s=0.1)
     main(["status", "--url", url])
-    assert re.search(r"since the start: [1-9].*damaged files \(healed\)", capsys.readouterr().out, re.DOTALL)
+    assert "damaged files (healed)" in capsys.readouterr().out
     cluster.restart("leader")
     assert doctor(url)[0] == 0
 

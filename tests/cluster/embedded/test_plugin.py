@@ -113,7 +113,7 @@ def test_the_fixture_the_marker_and_the_logs(run_pytest, tmp_path):
     assert "The marker retinue takes keywords" in output
     assert "Log of retinue_node: leader" in output
     assert "Log of retinue_node: proxy" in output
-    assert output.count("it bootstrapped the cluster") == 1, "only the log of the failed test"
+    assert output.count("it created the cluster") == 1, "only the log of the failed test"
 
 
 BUILT_ONCE = """

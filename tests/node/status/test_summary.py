@@ -3,6 +3,8 @@
 import pytest
 
 from retinue import cli
+from retinue.node.status.summary import _survivable
+from retinue.plumbing.status import Tolerance
 from tests.serving import NAMED_FOLLOWERS
 from tests.waiting import wait_until
 
@@ -39,7 +41,7 @@ def test_from_all_nodes_to_no_quorum(nodes, start_three):
             "led by: leader",
             "write quorum: 1 of 2 followers",
             "simulated delay: 1 to 2.5 ms",
-            "failures survivable: 1 for writes, 1 for elections",
+            "failures survivable: any one node",
             "writes: accepted",
         ],
     }
@@ -124,3 +126,18 @@ def test_a_full_store_warns_and_then_refuses_until_keys_are_deleted(nodes):
     assert summary(nodes)["refusal"].replace("This write", "Key 'k'") == write(nodes, key="k").json_object["detail"]
     nodes.send("DELETE", "/kv/color").checked()
     assert summary(nodes)["lines"][-1] == "writes: accepted"
+
+
+@pytest.mark.parametrize(
+    ("counts", "text"),
+    [
+        ((2, 2, 2, 2), "any 2 nodes"),
+        ((4, 1, 4, 1), "any one node or 4 followers"),
+        ((5, 0, 5, 0), "5 followers (not the leader)"),
+        ((0, 0, 0, 0), "none"),
+        ((4, 1, 3, 0), "3 followers (not the leader) now; with all nodes up, any one node or 4 followers"),
+        ((2, 2, None, None), "unknown now; with all nodes up, any 2 nodes"),
+    ],
+)
+def test_survivable_failures_are_counted_in_nodes_and_followers(counts, text):
+    assert _survivable(Tolerance(*counts, None), has_stopped=False) == text

@@ -30,7 +30,7 @@ def test_a_leader_transfers_the_leadership_before_it_stops(
     wait_until(lambda: "refused" in "".join(status(cluster, successor)["link_problems"]))
     assert cli.main(["status", "--url", cluster.url(successor)]) == 0
     shown = capsys.readouterr().out
-    assert "failures survivable: 1 for writes (now 0), 1 for elections (now 0)" in shown
+    assert "failures survivable: none now; with all nodes up, any one node" in shown
     assert "Bring back leader." in shown
     assert f"The link to leader at 127.0.0.1:{cluster.ports[0] + 1000} is down. No connection" in shown
     cluster.start(["leader"])

@@ -23,8 +23,8 @@ from retinue.plumbing.settings import (
     PROTECTIONS,
     RANDOM_DELAYS,
     Settings,
+    by_own_names,
     ignored_protections,
-    suggestion_for,
 )
 
 log = logging.getLogger("retinue")
@@ -162,6 +162,7 @@ def cluster_arguments(nodes: object, directory: object, keywords: Mapping[str, o
         place = None if directory is None else path(directory).absolute()
     except ValueError as error:
         raise SettingsError(f"directory={directory!r} is not allowed: {error}.") from None
+    keywords = by_own_names(keywords.items(), ("nodes", "directory"))
     # Data that ends with the program need not survive a power cut.
     defaults = _DEFAULTS | ({} if place else {"synchronous": "OFF"})
     values = _parsed(defaults | {name: value for name, value in keywords.items() if value is not None})
@@ -180,7 +181,7 @@ def cluster_arguments(nodes: object, directory: object, keywords: Mapping[str, o
 
 def runtime_changes(keywords: Mapping[str, object]) -> dict[str, Any]:
     """Check the arguments of `configure`, and return them as for `PATCH /config`. Raises `SettingsError`."""
-    values = _parsed(keywords)
+    values = _parsed(by_own_names(keywords.items()))
     for name in sorted(values.keys() - RUNTIME_SETTINGS):
         raise SettingsError(
             f"{name} cannot be changed while the nodes run: pass it to LocalCluster. These can: "
@@ -190,8 +191,6 @@ def runtime_changes(keywords: Mapping[str, object]) -> dict[str, Any]:
 
 
 def _parsed(keywords: Mapping[str, object]) -> dict[str, Any]:
-    for name in sorted(keywords.keys() - _DEFINITIONS):
-        raise SettingsError(f"{name} is not a setting: {suggestion_for(name, 'nodes', 'directory')}")
     return {name: _DEFINITIONS[name].read(name, value) for name, value in keywords.items()}
 
 

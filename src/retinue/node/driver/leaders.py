@@ -18,7 +18,7 @@ FRESH_ROUNDS = 2
 """A member that has not responded in so many earlier rounds of a pre-vote counts as silent."""
 
 _REASONS = {
-    Mode.BOOTSTRAP.value: "it bootstrapped the cluster",
+    Mode.BOOTSTRAP.value: "it created the cluster",
     Mode.RESUME.value: "it was the leader before its restart",
     Mode.PROMOTE.value: "it was promoted by an operator",
     Mode.ELECTION.value: "it was elected, because the previous leader restarted, sent no heartbeat, or could not write",

@@ -144,7 +144,7 @@ def _lines(node: Node, status: Status, summary: Summary) -> Iterator[str]:
     elif status.serving:
         yield "writes: may time out"
     else:
-        reason = "is still taking over" if node.cluster.leads else "does not lead"
+        reason = "is not ready yet" if node.cluster.leads else "does not lead"
         yield f"writes: unknown to node {node.display_name}, which {reason}"
     if summary.warning is not None:
         yield f"warning: {summary.warning}"
@@ -153,14 +153,20 @@ def _lines(node: Node, status: Status, summary: Summary) -> Iterator[str]:
 def _survivable(tolerance: Tolerance | None, *, has_stopped: bool) -> str:
     if tolerance is None:
         return "unknown"
-    with_all = f"with all nodes up, {tolerance.writes} for writes, {tolerance.elections} for elections"
+    with_all = _failures(tolerance.writes, tolerance.elections)
     if has_stopped and not tolerance.writes_now:
-        return f"none now; {with_all}"
-    if tolerance.writes_now is None:  # Only the leader knows who is up.
-        return f"unknown now; {with_all}"
-    writes = _count(tolerance.writes, tolerance.writes_now, "writes")
-    return f"{writes}, {_count(tolerance.elections, tolerance.elections_now, 'elections')}"
+        now = "none"
+    elif tolerance.writes_now is None:  # Only the leader knows who is up.
+        now = "unknown"
+    elif (now := _failures(tolerance.writes_now, tolerance.elections_now or 0)) == with_all:
+        return with_all
+    return f"{now} now; with all nodes up, {with_all}"
 
 
-def _count(with_all: int, now: int | None, purpose: str) -> str:
-    return f"{with_all} for {purpose}" if now == with_all else f"{with_all} for {purpose} (now {now})"
+def _failures(followers: int, nodes: int) -> str:
+    """The failures that a cluster survives: of so many `followers`, or of so many `nodes` that include the leader."""
+    of_followers = "one follower" if followers == 1 else f"{followers} followers"
+    if not nodes:
+        return f"{of_followers} (not the leader)" if followers else "none"
+    of_nodes = "any one node" if nodes == 1 else f"any {nodes} nodes"
+    return of_nodes if followers == nodes else f"{of_nodes} or {of_followers}"

@@ -23,12 +23,14 @@ def failures_survivable(node: Node) -> Tolerance | None:
         followers = leadership.reconfiguration.followers
         absent = ", ".join(node.naming.name(each.name) for each in followers if not each.reachable)
         state = "survives no further failure" if up >= to_write else "accepts no writes"
+        if up > to_write:
+            state = "would not survive a failure of its leader"
         warning = f"The cluster {state}: {up} of {nodes} nodes take part. Bring back {absent}."
     return Tolerance(writes, elections, max(up - to_write, 0), max(up - to_elect, 0), warning)
 
 
 def _configuration_warning(nodes: int, quorum: int) -> str:
-    effect = "writes stop when any node fails" if quorum else "no other node can safely take over when the leader fails"
+    effect = "writes stop when any node fails" if quorum else "no other node can safely replace a failed leader"
     cure = "Use three or more nodes, with write_quorum=majority."
     if nodes > 2:
         cure = (

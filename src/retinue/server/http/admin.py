@@ -7,10 +7,10 @@ from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
 from starlette.responses import Response
 
-from retinue.errors import Forbidden, InvalidValue, NotServing, Unauthorized, UnsupportedMediaType
+from retinue.errors import Forbidden, InvalidValue, NotServing, SettingsError, Unauthorized, UnsupportedMediaType
 from retinue.node.status import reports as node_status
 from retinue.node.status.reachability import check_links
-from retinue.plumbing.settings import named
+from retinue.plumbing.settings import NETWORK_FAULTS, by_own_names, named
 from retinue.server.http.live import page_file
 from retinue.server.http.openapi import describe
 from retinue.server.http.responses import JsonResponse
@@ -123,7 +123,10 @@ async def config(request: NodeRequest) -> Response:
 
 async def change_config(request: NodeRequest) -> Response:
     """Change the write quorum or the simulated network."""
-    document = await read_document(request)
+    try:
+        document = by_own_names((await read_document(request)).items(), others=NETWORK_FAULTS)
+    except SettingsError as error:
+        raise InvalidValue(error.detail) from None
     without_fraction(document, "write_quorum", "seed")
     _refuse_fixed_settings(document, is_in_home=request.node.naming.is_in_home)
     patch = validate(document, ConfigPatch)
@@ -134,11 +137,11 @@ def _refuse_fixed_settings(document: dict[str, object], *, is_in_home: bool) -> 
     """Raise `InvalidValue`, which says how to change it, for a setting that a node reads only at its start."""
     for setting in filter(None, map(named, document)):
         if setting.name not in ConfigPatch.__struct_fields__:
-            option = f"--{setting.name.replace('_', '-')}"
             how = (
                 "on each machine in turn, set it in retinue.toml in the home, and run `retinue restart`"
                 if is_in_home
-                else f"start each node again with {option}; for a local cluster, give that option to `retinue restart`"
+                else f"start each node again with {setting.flag}; for a local cluster, give that option to "
+                "`retinue restart`"
             )
             raise InvalidValue(f"{setting.name} cannot change while a node runs: {how}.")
 
