@@ -13,16 +13,10 @@ theme:
   favicon: docs/pictures/logo.svg
   palette: {primary: custom, accent: custom}
   font: false # The site loads nothing from other hosts.
-  features: [content.code.copy, navigation.footer, navigation.sections, search.highlight]
+  features: [content.code.copy, navigation.footer, navigation.sections]
 
 plugins:
-  - search:
-      # The search requires every word of a query, and its only setting is what separates words. So the separator also
-      # takes the filler words of a question, and the last letter of "nodes" and "stored". A word matches as a prefix.
-      separator: "[\\s\\-_,:;!?=\\[\\]()\\\\\"`/]+|\\.(?!\\d)|['’](?:s|t)?\\b|(?<=\\w{3})s\\b|(?<=\\w{3}e)d\\b|\\b(?:\
-        [Hh]ow|[Ww]hat|[Ww]here|[Ww]hen|[Ww]hich|[Ww]hy|[Cc]an|[Dd]o|[Dd]oes|[Ii]s|[Aa]re|[Ss]hould|[Ww]ill|[Tt]he|\
-        [Aa]n?|[Ii]|[Mm]y|me|we|you|it|its|this|that|there|be|to|of|in|on|at|for|from|with|and|or|if|happens?|\
-        much|many|needs?|want|supports?|possible|way|use|using|retinue)\\b"
+  - search # Its engine is docs/tools/search.js.
   - mkdocstrings:
       handlers:
         python:

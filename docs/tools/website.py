@@ -9,6 +9,7 @@ import posixpath
 import re
 import shutil
 import sys
+from importlib import resources
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -24,6 +25,7 @@ RELATIVE_LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
 
 def collect(folder: Path) -> None:
     """Fill a new folder with the pages, pictures and theme of the site."""
+    _replace_search_engine(folder)
     pending = ["README.md", *THEME]
     while pending:
         path = pending.pop()
@@ -42,6 +44,18 @@ def collect(folder: Path) -> None:
             shutil.copyfile(source, target)
         else:
             target.write_text(_code_page(source), encoding="utf-8")
+
+
+def _replace_search_engine(folder: Path) -> None:
+    """Put lunr and search.js in the place of the theme's search worker, which requires every word of a question.
+
+    Zensical prefers a file of the folder to the theme's file with the same path. The package mkdocs has lunr.
+    """
+    workers = "assets/javascripts/workers"
+    (name,) = (file.name for file in resources.files("zensical_ui").joinpath("templates", workers).iterdir())
+    parts = resources.files("mkdocs") / "contrib/search/templates/search/lunr.js", ROOT / "docs/tools/search.js"
+    (folder / workers).mkdir(parents=True)
+    (folder / workers / name).write_bytes(b"\n".join(part.read_bytes() for part in parts))
 
 
 def _site_path(path: str) -> str:

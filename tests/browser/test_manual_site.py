@@ -29,14 +29,23 @@ FIRST_HITS = {
     "change port": "#how-do-i-change-the-port",
     "reset data": "#how-do-i-reset",
     "maximum value size": "#what-is-the-maximum-size",
-    "backup": "reference/backup.html",
+    "backup": "operate.html#backup",
     "ttl": "#how-do-i-make-a-key-expire",
     "list all keys": "#how-do-i-list-all-keys",
     "windows": "#macos-and-windows",
     "race": "#what-is-the-race",
-    # No page has these questions, so they need the separator to drop their filler words and endings.
+    # No page has these questions, with these filler words and endings.
     "Can I use it with Django?": "#django",
     "How can I stop my clusters?": "#how-do-i-stop-the-cluster",
+    # The hit lacks a word of the question.
+    "How do I get started?": "#how-do-i-install-and-start",
+    "How do I add a password?": "or-set-a-password",
+    "How do I check my homework?": "#check-your-solution",
+    "How do I turn off the delay?": "#how-do-i-change-the-write-quorum-or-the-delay",
+    # A name, a typo and an unfinished word.
+    "get": "Client.get$",
+    "quorom": "#what-is-a-write-quorum",
+    "dashb": "#how-do-i-open-the-dashboard",
 }
 
 # The words of the tables that take more than one line. In code, only a space ends a word.

@@ -27,8 +27,9 @@ def test_the_linter_and_the_type_check_find_nothing():
 
 
 def test_every_linted_script_asks_for_the_type_check():
-    pattern, *exempt = json.loads((ROOT / "biome.json").read_text(encoding="utf-8"))["files"]["includes"]
-    linted = {*ROOT.glob(pattern)} - {ROOT / each.removeprefix("!") for each in exempt}
+    patterns = json.loads((ROOT / "biome.json").read_text(encoding="utf-8"))["files"]["includes"]
+    exempt = {ROOT / each[1:] for each in patterns if each.startswith("!")}
+    linted = {file for pattern in patterns for file in ROOT.glob(pattern)} - exempt
     assert linted
     assert [file.name for file in linted if not file.read_text(encoding="utf-8").startswith("// @ts-check\n")] == []
 
