@@ -8,7 +8,7 @@ import { shortKey } from "./keys.js";
 import { Poll, read } from "./reports.js";
 import { element, plain, rich, write } from "./rich.js";
 import { byId, counted, Rows, setText, typeText, valueText } from "./texts.js";
-import { spoken } from "./words.js";
+import { STATES, spoken } from "./words.js";
 
 /** @import { Key, Member, NoReport, Preview, Report, Status } from "./reports.js" */
 
@@ -34,9 +34,6 @@ const TICK_MS = 1000;
 const SLOW_TICK_MS = 5000;
 const FIRST_KEY = { db: 0, key: "color" }; // that of the README, so that its first write is seen to arrive
 const SHORT_TEXT = 24;
-
-/** @type {Record<string, string>} */
-const FAULTS = { cut: "cut off", down: "down", paused: "hangs", starting: "starting", quarantined: "quarantined" };
 
 export class Replicas {
   /** @type {Key} */
@@ -234,15 +231,15 @@ function inferredCopy({ name }, own, absentSince) {
  * @returns {NodeFacts}
  */
 function factsOf(member, status, report, newest, copy) {
-  const isLeader = member.name === (newest?.role === "leader" ? newest.node : status.leader);
-  const follower = status.followers.find(({ name }) => name === member.name);
-  const seen = follower?.state === "unreachable" ? "unreachable" : FAULTS[follower?.state ?? ""];
-  const fault = FAULTS[report?.state ?? ""] ?? seen ?? "";
+  // A node's own page has only that node's word.
+  const isLeader = report?.leads ?? member.name === status.summary?.leader;
+  const state = report?.state ?? status.followers.find(({ name }) => name === member.name)?.state ?? "";
+  const fault = /** @type {Record<string, string>} */ (STATES)[state] ?? "";
   const claims = report?.problem === undefined && report?.role === "leader";
-  const leads = fault ? "was the leader" : writesOf(member, status);
   const follows = claims ? "still claims to lead" : lagText(lagOf(member, status, newest, copy), fault);
+  const lag = isLeader ? writesOf(member, status) : follows;
   const name = member.label || spoken(member.name);
-  return { member, name, isLeader, isNewest: member.name === newest?.node, lag: isLeader ? leads : follows, fault };
+  return { member, name, isLeader, isNewest: member.name === newest?.node, lag, fault };
 }
 
 /**
@@ -293,7 +290,7 @@ function makeCard() {
     const { member, item, fault } = card;
     root.className = [item ? "has" : "", card.differs ? "old" : "", fault ? "fault" : ""].join(" ");
     setText(name, card.name);
-    crown.hidden = !card.isLeader || Boolean(fault);
+    crown.hidden = !card.isLeader;
     setText(role, fault);
     showText(value, item ? valueText(item) : item === null ? "no value" : "unknown");
     value.parentElement.dir = value.matches(":dir(rtl)") ? "rtl" : "ltr"; // for the side of the ellipsis

@@ -38,7 +38,8 @@ import { authorization, tokenProblem } from "./token.js";
  * @typedef {object} Report What one node has of a key.
  * @property {string} node
  * @property {boolean} [may_be_old] Only the dashboard knows it.
- * @property {string} [state] Only the dashboard knows it, and the next two.
+ * @property {string} [state] Only the dashboard knows it, and the next three.
+ * @property {boolean} [leads]
  * @property {boolean} [is_newest]
  * @property {"current" | "old" | "ahead" | "never_saved" | "diverged"} [standing]
  * @property {undefined} [problem]
@@ -56,10 +57,16 @@ import { authorization, tokenProblem } from "./token.js";
  * @property {boolean} committed
  * @property {string[]} holders
  *
- * @typedef {{ node: string, state: string, problem: string }} NoReport
+ * @typedef {{ node: string, state: string, leads: boolean, problem: string }} NoReport
  * @typedef {{ name: string, url: string, label?: string }} Member
  *
- * @typedef {{ takes_writes: boolean | null, refusal: string | null, warning: string | null, lines: string[] }} Summary
+ *
+ * @typedef {object} Summary
+ * @property {string | null} leader
+ * @property {boolean | null} takes_writes
+ * @property {string | null} refusal
+ * @property {string | null} warning
+ * @property {string[]} lines
  *
  * @typedef {object} Status
  * @property {Summary} [summary]
