@@ -17,6 +17,7 @@ from retinue.cluster.local.cluster import Cluster
 from retinue.errors import SettingsError
 from retinue.lab.experiments import EXPERIMENTS
 from retinue.lab.options import PRESETS, parse
+from retinue.lab.reports import folder as folders
 from retinue.plumbing import processes
 from retinue.plumbing.ports import free_ports
 from tests.lab.plots import without_rendering
@@ -192,6 +193,14 @@ def test_listing_a_folder_without_runs(tmp_path: Path, capsys: pytest.CaptureFix
     assert f"There are no runs in {tmp_path}" in capsys.readouterr().out
     assert cli.main(["lab", "list", "--out", str(tmp_path), "--json"]) == 0
     assert json.loads(capsys.readouterr().out) == {"runs": []}
+
+
+def test_runs_without_samples_are_listed_too(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    for name in ("advice", "check", "check", "compare", "holiday"):
+        (folders.create(tmp_path, name) / folders.REPORT).touch()
+    assert cli.main(["lab", "list", "--out", str(tmp_path), "--json"]) == 0
+    listed = json.loads(capsys.readouterr().out)["runs"]
+    assert [entry["experiment"] for entry in listed] == ["advice", "check", "check", "compare"]
 
 
 def test_runs_are_listed_compared_and_reported_again(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -3,6 +3,7 @@
 These are black-box tests: the command line, `results.json`, and faulty servers and proxies.
 """
 
+import html
 import itertools
 import json
 import re
@@ -17,6 +18,7 @@ import pytest
 from retinue import cli
 from retinue.cluster.local.cluster import Cluster
 from retinue.errors import EXIT_DONE, EXIT_VIOLATION
+from retinue.lab.contention import BUSY_SLOWDOWN
 from retinue.lab.experiments.contract import Report
 from retinue.lab.experiments.quorum import Quorum, QuorumSample, QuorumSettings
 from retinue.lab.measuring import Plan, measure
@@ -54,6 +56,11 @@ def saved(folder: Path) -> Any:
 
 def answers(record: Any) -> dict[str, str]:
     return {name: verdict["answer"] for name, verdict in record["summary"]["verdicts"].items()}
+
+
+def refuted(folder: Path) -> str:
+    """The answer to a theory that a run on real servers has missed. It depends on what else the machine was doing."""
+    return "undecided" if saved(folder)["settings"]["slowdown"] >= BUSY_SLOWDOWN else "no"
 
 
 @pytest.fixture(scope="module")
@@ -121,12 +128,14 @@ def test_a_cluster_that_responds_300_ms_late_is_reported(
     with proxy(cluster.url("leader"), delay_ms=300) as url:
         folder = new_run(tmp_path, "quorum", "--url", url, *options)
     verdict, table = (saved(folder)["summary"][part] for part in ("verdicts", "tables"))
-    assert verdict["latency_as_theory"]["answer"] == "no"
-    assert verdict["latency_as_theory"]["why"] in (folder / "report.html").read_text()
+    assert verdict["latency_as_theory"]["answer"] == refuted(folder)
+    assert verdict["latency_as_theory"]["why"] in html.unescape((folder / "report.html").read_text())
     row = dict(zip(table[0]["columns"], table[0]["rows"][0], strict=True))
     assert row["mean (ms)"] - row["expected (ms)"] > 240
     assert 300 < row["overhead p50 (ms)"] < row["p50 (ms)"]
-    added = re.search(r"The cluster itself adds ([\d,]+\.\d) ms a write;", capsys.readouterr().out)
+    added = re.search(
+        r"The cluster (?:itself adds|and the busy machine add) ([\d,]+\.\d) ms a write;", capsys.readouterr().out
+    )
     assert float(added[1].replace(",", "")) == pytest.approx(row["overhead p50 (ms)"], abs=0.1)
 
 
@@ -135,8 +144,8 @@ def test_late_and_missing_responses_show_over_links_of_both_kinds(cluster: Clust
     # Half of the writes miss the deadline of the cluster.
     options = ["--quorum=2", "--rates=400", "--duration-s=0.1", "--max-delay-ms=400"]
     with proxy(cluster.url("leader"), delay_ms=300) as url:
-        found = answers(saved(new_run(tmp_path, "ordering", "--url", url, *options)))
-    assert found == {"writes_acknowledged": "no", "latency_as_theory": "no"}
+        folder = new_run(tmp_path, "ordering", "--url", url, *options)
+    assert answers(saved(folder)) == {"writes_acknowledged": "no", "latency_as_theory": refuted(folder)}
 
 
 @pytest.mark.slow
@@ -220,8 +229,9 @@ def bad_server(fates: str) -> Iterator[list[str]]:
 @pytest.mark.parametrize("bad", BAD, ids=lambda bad: f"{bad.experiment}: {bad.fates}")
 def test_a_bad_server_fails_its_verdicts(bad: Bad, tmp_path: Path) -> None:
     with bad_server(bad.fates) as where:
-        found = answers(saved(new_run(tmp_path, bad.experiment, *where, *QUICK[bad.experiment])))
-    assert found.items() >= bad.answers.items()
+        folder = new_run(tmp_path, bad.experiment, *where, *QUICK[bad.experiment])
+    timed = {name: refuted(folder) for name in ("latencies_follow_the_law", "stale_as_theory") if name in bad.answers}
+    assert answers(saved(folder)).items() >= (bad.answers | timed).items()
 
 
 def test_every_verdict_has_a_system_that_deserves_a_no() -> None:

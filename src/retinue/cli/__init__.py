@@ -79,7 +79,7 @@ def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
         prog="retinue",
         description="A replicated key-value store with a write quorum you choose. Each subcommand has its own --help.",
         epilog="Exit codes: 0 done, 1 failed, 2 bad usage or settings, 3 not found, 4 no leader or no quorum (nothing "
-        "written), 6 outcome unknown, 7 a check found a violation, 8 `check --strict` has undecided probes.",
+        "written), 6 outcome unknown, 7 a check found a violation, 8 `check --strict` or `lab faults` is undecided.",
     )
     parser.add_argument("--version", action="version", version=f"retinue {__version__}")
     parser.add_argument("--completion", choices=SHELLS, help="print the completion script of a shell")

@@ -6,6 +6,7 @@ An experiment's options are built from its settings only when it is named on the
 
 import argparse
 import os
+import re
 import shlex
 import sys
 import tempfile
@@ -44,7 +45,7 @@ from retinue.lab.reports.text import (
     print_table,
     verdict_line,
 )
-from retinue.lab.results import ResultTable, RunSummary
+from retinue.lab.results import UNDECIDED, ResultTable, RunSummary
 from retinue.lab.tasks import run_client, run_here
 from retinue.lab.urls import http_url, http_urls, refusal
 from retinue.plumbing.platforms import MEASURE_BY_URL, json_for_stdout, require_posix
@@ -59,6 +60,9 @@ else:
     SubParsers = argparse._SubParsersAction
 
 RUNS = Path("results")
+
+_WITHOUT_SAMPLES = re.compile(r"\w+-(check|advice|compare)(-\d+)?")
+"""The name of the folder of a run that has a report, but no `results.json`."""
 
 
 class _Subcommands(SubParsers):
@@ -197,12 +201,13 @@ def _experiment(arguments: argparse.Namespace) -> int:
                 print_table(table)
             print_lines(*(verdict_line(name, verdict) for name, verdict in summary.verdicts.items()))
             print_lines(*(f"Violation: {violation}" for violation in summary.violations))
+            print_lines(*(f"Undecided: {part}" for part in summary.undecided))
             print_lines(*([f"Not complete: {measured.record.note}"] if measured.record.note else []), *last)
         else:
             print_lines(*brief(summary, last, measured.record.note))
     if stopped_by is not None:
         raise stopped_by
-    return EXIT_VIOLATION if summary.violations else EXIT_DONE
+    return summary.exit_code
 
 
 def _print_summary(measured: Measured) -> None:
@@ -315,22 +320,27 @@ def _presets(arguments: argparse.Namespace) -> int:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    rows = [_run_row(file.parent) for file in sorted(arguments.out.glob(f"*/{folders.RESULTS}"))]
+    rows = [row for folder in sorted(arguments.out.glob("*/")) if (row := _run_row(folder))]
     if rows or arguments.json:
         return _show(arguments, "runs", rows)
     print_lines(f"There are no runs in {arguments.out}: run an experiment, or name another folder with --out.")
     return EXIT_DONE
 
 
-def _run_row(folder: Path) -> dict[str, Any]:
-    """The `lab list` row of one run."""
+def _run_row(folder: Path) -> dict[str, Any] | None:
+    """The `lab list` row of one run; `None` if the folder holds no run."""
     row: dict[str, Any] = {"folder": folder.name, "experiment": "-", "preset": "-", "state": "cannot be read"}
+    if not (folder / folders.RESULTS).exists():
+        named = _WITHOUT_SAMPLES.fullmatch(folder.name)
+        if named and (folder / folders.REPORT).exists():
+            return row | {"experiment": named[1], "state": "see its report", "samples": None, "target": "-"}
+        return None
     try:
         record = folders.read_record(folder)
     except SettingsError as error:
         return row | {"samples": None, "target": error.detail}
     violations = len(record.summary.violations)
-    state = counted(violations, "violation") if violations else record.state
+    state = counted(violations, "violation") if violations else UNDECIDED if record.summary.undecided else record.state
     row |= {"experiment": record.experiment, "preset": record.preset or "-", "state": state}
     return row | {"samples": len(record.samples.rows), "target": record.target}
 
@@ -405,7 +415,6 @@ def _loss(arguments: argparse.Namespace) -> int:
 def _report(arguments: argparse.Namespace) -> int:
     from retinue.lab.experiments.legacy import restore
     from retinue.lab.measuring import report
-    from retinue.lab.reports.page import REPORT
 
     record = folders.read_record(arguments.folder)
     experiment, settings, samples = restore(record)
@@ -415,5 +424,5 @@ def _report(arguments: argparse.Namespace) -> int:
     if arguments.json:
         _print_json({"folder": str(arguments.folder), "summary": record.summary})
     else:
-        print_lines(f"Report: {arguments.folder / REPORT}")
-    return EXIT_VIOLATION if record.summary.violations else EXIT_DONE
+        print_lines(f"Report: {arguments.folder / folders.REPORT}")
+    return record.summary.exit_code

@@ -1,14 +1,15 @@
 """Statistical tests: whether measured latencies match theory, in their mean and in their distribution."""
 
 import math
-from collections.abc import Iterable, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 from scipy import stats
 
-from retinue.lab.results import Verdict, judged
+from retinue.lab.contention import unless_busy
+from retinue.lab.results import NO, Row, Verdict, judged
 from retinue.lab.theory import NO_SPREAD_MS, Array, tabulated
 
 # A distribution is rejected below this p-value. A report tests five quorums, so one report in a hundred rejects a
@@ -23,6 +24,14 @@ MAX_TESTED = 500
 TOLERANCE_MS = 5.0
 TOLERANCE_SHARE = 0.03
 STANDARD_ERRORS = 3.0
+
+# A healthy cluster's own work can take tens of ms, and vary by several. So delays with a smaller mean, or a smaller
+# standard deviation, can confirm theory but not refute it.
+SHORT_DELAY_MS = 50.0
+SMALL_SPREAD_MS = 10.0
+
+TOO_SHORT = "The delays are too short to tell from the cluster's own work: choose longer ones."
+TOO_FEW = "There are too few acknowledged writes to decide."
 
 # The number of blocks into which writes are split when neighbours wait for the same late entries.
 BLOCKS = 10
@@ -53,27 +62,50 @@ def allowed_ms(theory_ms: float, standard_error_ms: float) -> float:
     return STANDARD_ERRORS * standard_error_ms + max(TOLERANCE_MS, TOLERANCE_SHARE * theory_ms)
 
 
-def latency_verdict(means: Iterable[tuple[float, float, float]]) -> Verdict:
-    """Whether mean latencies match theory. Each tuple has the mean, the theory and the tolerance, in ms."""
-    agree: list[bool | None] = []
-    farthest_ms = 0.0
-    for mean_ms, expected_ms, tolerance_ms in means:
-        slower_ms = mean_ms - expected_ms
-        if abs(slower_ms) > tolerance_ms:
-            agree.append(False)
-            farthest_ms = max(farthest_ms, slower_ms, key=abs)
-        else:
-            # With a tolerance this large, zero latency and twice the theory would both pass.
-            agree.append(None if tolerance_ms >= expected_ms else True)
-    slower = (
-        "slower than theory" if farthest_ms > 0 else "faster than theory, so its delays are not those of the settings"
-    )
-    return judged(
-        agree,
+class MeanLatency(NamedTuple):
+    """A measured mean latency, the mean that theory expects, and the tolerance between them."""
+
+    mean_ms: float
+    expected_ms: float
+    tolerance_ms: float
+
+    @classmethod
+    def of(cls, row: Row) -> MeanLatency:
+        """The figures in a row of a report."""
+        return cls(row["mean (ms)"], row["expected (ms)"], row["allowed ± (ms)"])
+
+    @property
+    def slower_ms(self) -> float:
+        """By how much the mean exceeds theory; negative if it is below."""
+        return self.mean_ms - self.expected_ms
+
+    @property
+    def agrees(self) -> bool | None:
+        """Whether the mean matches theory; `None` if that cannot be told. Overhead never makes a write faster."""
+        if abs(self.slower_ms) <= self.tolerance_ms:
+            # With a tolerance as large as the theory, zero latency and twice the theory would both pass.
+            return None if self.tolerance_ms >= self.expected_ms else True
+        return None if self.slower_ms > 0 and self.expected_ms < SHORT_DELAY_MS else False
+
+
+def latency_verdict(means: Sequence[MeanLatency], slowdown: float) -> Verdict:
+    """Whether mean latencies match theory. `slowdown`: that of the machine during the run."""
+    off_ms = [mean.slower_ms for mean in means if mean.agrees is False]
+    if off_ms and min(off_ms) < 0:
+        faster = f"The cluster is up to {-min(off_ms):,.0f} ms faster than theory"
+        return Verdict(NO, f"{faster}, so its delays are not those of the settings.")
+    verdict = judged(
+        (mean.agrees for mean in means),
         yes="Mean latency matches theory for the simulated delays alone.",
-        no=f"The cluster is up to {abs(farthest_ms):,.0f} ms {slower}.",
-        undecided="There are too few writes, or the delays are too short, to decide.",
+        no=f"Writes were up to {max(off_ms, default=0):,.0f} ms slower than theory.",
+        undecided=_why_undecided([mean for mean in means if mean.agrees is None]),
     )
+    return unless_busy(verdict, slowdown)
+
+
+def _why_undecided(means: Sequence[MeanLatency]) -> str:
+    """Why the latencies that have these means decide nothing, and what to do."""
+    return TOO_SHORT if any(mean.expected_ms < SHORT_DELAY_MS for mean in means) else TOO_FEW
 
 
 def fit_p_value(latencies_ms: Sequence[float] | Array, dist: Any) -> float:
@@ -108,11 +140,39 @@ def fit_p_value(latencies_ms: Sequence[float] | Array, dist: Any) -> float:
     return float(result.pvalue)
 
 
-def fit_verdict(p_values: Iterable[float]) -> Verdict:
-    """Whether latencies fit the predicted distribution, regardless of overhead."""
-    return judged(
-        (None if math.isnan(p) else p >= REJECTION_LEVEL for p in p_values),
-        yes="Latencies fit the predicted distribution.",
-        no="Latencies do not fit the predicted distribution.",
-        undecided="There are too few writes to decide.",
+class Fit(NamedTuple):
+    """The result of `fit_p_value` for some latencies, with their mean and the standard deviation of their theory."""
+
+    p_value: float
+    mean: MeanLatency
+    spread_ms: float
+
+    @property
+    def is_narrow(self) -> bool:
+        """Whether the delays vary so little that the variation of the overhead may change their shape."""
+        return self.spread_ms < SMALL_SPREAD_MS
+
+    @property
+    def agrees(self) -> bool | None:
+        """Whether the latencies have the predicted shape; `None` if that cannot be told."""
+        is_short = self.mean.expected_ms < SHORT_DELAY_MS
+        if math.isnan(self.p_value) or (is_short and self.mean.agrees is None):
+            return None
+        if self.p_value >= REJECTION_LEVEL:
+            return True
+        return None if is_short or self.is_narrow else False
+
+
+def fit_verdict(fits: Sequence[Fit], slowdown: float) -> Verdict:
+    """Whether latencies have the shape of the predicted distribution, whatever their mean."""
+    unsure = [fit for fit in fits if fit.agrees is None]
+    why = _why_undecided([fit.mean for fit in unsure])
+    if why == TOO_FEW and any(fit.is_narrow for fit in unsure):
+        why = "The delays vary too little to tell from the cluster's own work: choose a wider range."
+    verdict = judged(
+        (fit.agrees for fit in fits),
+        yes="Latencies have the predicted shape. This test ignores their mean.",
+        no="Latencies do not have the predicted shape.",
+        undecided=why,
     )
+    return unless_busy(verdict, slowdown)

@@ -96,6 +96,10 @@ def draw_seed() -> int:
     return secrets.randbelow(1_000_000)
 
 
+FOUND_FIELDS = ("other_server", "delay_known", "delay_stated", "slowdown")
+"""The fields of `ExperimentSettings` that a run finds out about its target and machine, and that no option sets."""
+
+
 class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings shared by all experiments. Most fields are options: `min_delay_ms` is `--min-delay-ms`.
 
@@ -138,6 +142,8 @@ class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
     """False if the delays of an `other_server` are unknown. They then count as 0, and `delivery` is unknown."""
     delay_stated: bool = False
     """True if the largest delay of an `other_server` comes from `--max-delay-ms`. A preset's delay is only assumed."""
+    slowdown: float = 1.0
+    """How much the lab was slowed down by waiting for a core during the run; see `SlowdownMeter`."""
 
     def __post_init__(self) -> None:
         if self.min_delay_ms > self.max_delay_ms:
@@ -276,11 +282,11 @@ def option_name(field: str) -> str:
 
 
 def add_options(parser: argparse.ArgumentParser, settings_type: type[ExperimentSettings]) -> None:
-    """Add an option for each field except `followers`, which also accepts addresses, and those about the target."""
+    """Add an option for each field except `followers`, which also accepts addresses, and the `FOUND_FIELDS`."""
     group = parser.add_argument_group("settings of the experiment")
     defaults = settings_type()
     for field in msgspec.structs.fields(settings_type):
-        if field.name in ("followers", "other_server", "delay_known", "delay_stated"):
+        if field.name in ("followers", *FOUND_FIELDS):
             continue
         kind, about = _base_type(field.type), _description(field.type).replace("%", "%%")
         default = getattr(defaults, field.name)

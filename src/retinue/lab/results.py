@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from retinue.errors import EXIT_DONE, EXIT_UNDECIDED, EXIT_VIOLATION
+
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
@@ -151,8 +153,17 @@ class RunSummary(msgspec.Struct, frozen=True, kw_only=True):
     """The verdicts of the checks that this run made, by name, such as `replicas_equal`."""
     violations: list[str] = []
     """Violated guarantees, one sentence each. Any violation gives exit code 7."""
+    undecided: list[str] = []
+    """Each part of the run that a failure of the lab left undecided, with the reason. It gives exit code 8."""
+    omissions: list[str] = []
+    """What an analysis had to leave out, why, and what to do. The analysis says so too."""
     key_figures: dict[str, float | None] = {}
     """The run's main numbers under stable names, for scripts. See `experiments/key_figures.py`."""
+
+    @property
+    def exit_code(self) -> int:
+        """The exit code of a command that ends with these findings."""
+        return EXIT_VIOLATION if self.violations else EXIT_UNDECIDED if self.undecided else EXIT_DONE
 
 
 class Plot(msgspec.Struct, frozen=True):

@@ -21,8 +21,11 @@ from retinue.lab.targets.contract import Target
 HEALED_AT = 0.75
 """The fraction of a schedule after which every node is healthy again."""
 
-TIMEOUT_S = 2.0
-"""Timeout of one event, so that a promotion that cannot succeed does not block the schedule."""
+PROMOTION_TIMEOUT_S = 2.0
+"""Timeout of a promotion, so that one that cannot succeed does not block the schedule.
+
+Faults and repairs have only the target's own timeouts: one that was abandoned could take effect later, unnoticed.
+"""
 
 REPAIRS = {Action.KILL: Action.START, Action.PAUSE: Action.RESUME, Action.ISOLATE: Action.HEAL}
 """The action that heals each fault."""
@@ -220,13 +223,20 @@ class ActionRecord(msgspec.Struct, kw_only=True):
     node: str
     detail: str = ""
     """The error message, if the action failed."""
+    took_ms: float = 0.0
+    """The time until the action had taken effect, or had failed."""
     caught_up_ms: float | None = None
     """For a repair: time until the node had every write acknowledged before the repair."""
     writes_again_ms: float | None = None
     """For a repair: time until a write committed again."""
 
+    @property
+    def label(self) -> str:
+        """The action and its node, such as "kill leader"."""
+        return f"{self.action.value} {self.node}"
+
     def __str__(self) -> str:
-        return f"{self.action.value} {self.node}{' (failed)' if self.detail else ''}"
+        return f"{self.label}{' (failed)' if self.detail else ''}"
 
 
 class SchedulePlayer:
@@ -239,36 +249,46 @@ class SchedulePlayer:
         self.begun_ms = target.now_ms()
         self._faults = target.faults
         self._schedule = schedule
-        self._broken: dict[str, Action] = {}
+        self._due_repairs: list[tuple[Action, str]] = []
         self._now_ms = target.now_ms
 
+    @property
+    def unrepaired(self) -> list[str]:
+        """The nodes that may still have a fault."""
+        return sorted({node for _, node in self._due_repairs})
+
     async def play(self) -> AsyncGenerator[ActionRecord]:
-        """Perform each action at its time and yield its record. Ends with the schedule, with all faults healed."""
+        """Perform each action and yield its record. Ends with the schedule, with all but the `unrepaired` healed.
+
+        The schedule stands still during an action, so that a slow action shortens neither a fault nor the recovery.
+        """
         for event in self._schedule.events:
             await self._wait_until(event.at_ms)
             yield await self.do(event.action, event.node)
-        # An action that failed half-way may have left a node broken.
-        for node, action in list(self._broken.items()):
-            yield await self.do(REPAIRS[action], node)
+        # Repairs that have failed get a second try. Starts come first, because other repairs need the process.
+        for action, node in sorted(self._due_repairs, key=lambda repair: repair[0] is not Action.START):
+            yield await self.do(action, node)
         await self._wait_until(self._schedule.duration_ms)
 
     async def do(self, action: Action, node: str) -> ActionRecord:
         """Perform an action now. A failure is reported in the record."""
         if action in REPAIRS:
             # Noted before the attempt, because even a failed action may have taken effect.
-            self._broken[node] = action
+            self._due_repairs.append((REPAIRS[action], node))
         record = ActionRecord(at_ms=self._now_ms() - self.begun_ms, action=action, node=node)
         try:
-            async with asyncio.timeout(TIMEOUT_S):
+            async with asyncio.timeout(PROMOTION_TIMEOUT_S if action is Action.PROMOTE else None):
                 await self._faults.do(action, node)
         except TimeoutError:
-            record.detail = f"Timed out after {TIMEOUT_S:g} s."
+            record.detail = f"Timed out after {PROMOTION_TIMEOUT_S:g} s."
         except RetinueError as error:
             record.detail = error.detail
-        if action in REPAIRS.values() and not record.detail:
-            self._broken.pop(node, None)
+        record.took_ms = self._now_ms() - self.begun_ms - record.at_ms
+        if not record.detail:
+            self._due_repairs = [repair for repair in self._due_repairs if repair != (action, node)]
         self.records.append(record)
         return record
 
     async def _wait_until(self, at_ms: float) -> None:
-        await asyncio.sleep(max(0.0, self.begun_ms + at_ms - self._now_ms()) / 1000)
+        due_ms = self.begun_ms + at_ms + sum(record.took_ms for record in self.records)
+        await asyncio.sleep(max(0.0, due_ms - self._now_ms()) / 1000)

@@ -117,7 +117,7 @@ class KeyPoller:
         return {key: cell for key, cell in cells.items() if cell is not None}
 
     def settled(self, leader: str, waited_ms: float) -> Settled:
-        """The latest dumps, compared with the leader's."""
+        """The latest dumps, compared with the leader's. Nothing is compared if `leader` is empty."""
         first = self.dumps.get(leader)
         others = [] if first is None else [node for node in self.changes if node in self.dumps and node != leader]
         return Settled(
@@ -146,6 +146,15 @@ async def leader_of(target: Target) -> str:
     with suppress(RetinueError):  # an unresponsive node is reported in `Settled.silent`
         return await target.leader() or target.nodes[0]
     return target.nodes[0]
+
+
+async def proven_leader(target: Target, key: str) -> str | None:
+    """The node that claims to lead, if it proves that by a strong read of `key`. A replaced leader cannot."""
+    with suppress(RetinueError):
+        leader = await target.leader()
+        if leader and (await target.read(leader, key, level="strong")).responded:
+            return leader
+    return None
 
 
 KEPT, LINEARIZABLE, EQUAL = "acknowledged_writes_kept", "linearizable", "replicas_equal"

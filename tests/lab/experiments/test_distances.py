@@ -36,9 +36,10 @@ def test_a_write_takes_the_kth_smallest_distance(delivery: Delivery) -> None:
 
 
 @pytest.mark.parametrize(
-    ("latencies_ms", "answer"), [((2.5, 91.0), "yes"), ((9.0, 91.0), "no"), ((2.5,), "undecided"), ((2.5, 99.0), "no")]
+    ("latencies_ms", "answer"),
+    [((2.5, 91.0), "yes"), ((9.0, 91.0), "undecided"), ((2.5,), "undecided"), ((2.5, 99.0), "no")],
 )
-def test_a_distance_too_short_to_measure_only_reveals_slow_writes(latencies_ms: tuple[float, ...], answer: str) -> None:
+def test_a_distance_too_short_to_measure_refutes_nothing(latencies_ms: tuple[float, ...], answer: str) -> None:
     samples = [
         QuorumSample(kind=WRITE, quorum=quorum, begun_ms=0.0, latency_ms=ms, outcome="committed")
         for quorum, ms in zip((1, 5), latencies_ms, strict=False)

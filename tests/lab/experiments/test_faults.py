@@ -179,7 +179,10 @@ def test_rare_errors_are_counted_too() -> None:
         ([ending()], "No: 0 of 9 acknowledged writes were lost in a run with no faults"),
         ([ending(lost=["a"], unlisted_losses=2)], "Yes: 3 of 9 acknowledged writes were lost"),
         ([ending(broken=["a read went back"])], "but the run violated another guarantee"),
-        ([ending(), None], "0 of 9 acknowledged writes were lost in a run with no faults, but 1 more schedule could"),
+        (
+            [ending(), None],
+            "Of 18 acknowledged writes in a run with no faults, 9 were kept and the others, in 1 schedule",
+        ),
     ],
 )
 def test_the_answer_is_no_only_if_all_was_checked_and_kept(endings: list[FinalState | None], answer: str) -> None:

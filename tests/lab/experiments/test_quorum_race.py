@@ -6,6 +6,7 @@ import pytest
 from retinue.lab.experiments.quorum import SETTLED, WRITE, Quorum, QuorumSettings
 from retinue.lab.experiments.quorum_race import race_of
 from retinue.lab.options import Delivery
+from retinue.lab.reports.text import brief
 from tests.lab.experiments.test_quorum import CLASSIC, replica, write
 from tests.lab.simulating import drawn, rows_of, run_simulated
 
@@ -56,7 +57,8 @@ def test_cells_that_really_differed_are_not_hidden():
 
 
 def test_an_interrupted_run_counts_the_quorums_that_it_finished():
-    assert race_text([*SAMPLES, put(4, [900, 900], quorum=2), put(5, [1, 1], quorum=2)]) == race_text(SAMPLES)
+    text = race_text([*SAMPLES, put(4, [900, 900], quorum=2), put(5, [1, 1], quorum=2)])
+    assert text.startswith(f"{race_text(SAMPLES)} The analysis of the race leaves out quorum 2, because the replicas")
 
 
 def test_only_the_full_quorum_shows_that_waiting_is_no_cure():
@@ -70,21 +72,33 @@ def test_writes_that_do_not_overlap_have_no_late_copy():
     assert "None of the 4 copies" in race_text([WRITES[0], put(2, [1, 1], begun_ms=1000.0), replica(1, SETTLED)])
 
 
+SLOW = [msgspec.structs.replace(sample, drawn_ms=1.0) for sample in SAMPLES]
 LACKING = {
-    "no delays in the receipts": ({}, [msgspec.structs.replace(sample, delays_ms=[]) for sample in SAMPLES]),
-    "a follower without a delay": ({}, [*SAMPLES, put(4, [5])]),
-    "a failed write": ({}, [*SAMPLES, put(4, [5, 5], outcome="unknown")]),
-    "no comparison after settling": ({}, WRITES),
-    "a large overhead": ({}, [msgspec.structs.replace(sample, drawn_ms=1.0) for sample in SAMPLES]),
-    "fixed delays": ({"distribution": "fixed"}, SAMPLES),
-    "links in order": ({"delivery": Delivery.IN_ORDER}, SAMPLES),
+    "no delays in the receipts": ({}, [msgspec.structs.replace(each, delays_ms=[]) for each in SAMPLES], "not report"),
+    "a follower without a delay": ({}, [*SAMPLES, put(4, [5])], "not reported"),
+    "a failed write": ({}, [*SAMPLES, put(4, [5, 5], outcome="unknown")], "not every write was acknowledged"),
+    "no comparison after settling": ({}, WRITES, "not compared"),
+    "a large overhead": ({}, SLOW, "wider range"),
+    "a busy machine": ({"slowdown": 12.0}, SLOW, "busy machine"),
+    "fixed delays": ({"distribution": "fixed"}, SAMPLES, "delays that vary"),
+    "links in order": ({"delivery": Delivery.IN_ORDER}, SAMPLES, "--delivery=independent"),
+    "another server": ({"other_server": True}, SAMPLES, "retinue check"),
 }
 
 
 @pytest.mark.parametrize("case", LACKING)
-def test_the_race_is_left_out_where_the_data_is_lacking(case):
-    changes, samples = LACKING[case]
-    assert race_text(samples, msgspec.structs.replace(TWO_FOLLOWERS, **changes)) == ""
+def test_where_the_data_is_lacking_the_race_has_only_the_reason(case):
+    changes, samples, reason = LACKING[case]
+    settings = msgspec.structs.replace(TWO_FOLLOWERS, **changes)
+    assert race_text(samples, settings) == ""
+    text = Quorum().report(settings, samples).summary.analyses[2].text
+    assert text.startswith("This run cannot tell.")
+    assert reason in text
+
+
+def test_the_terminal_names_the_quorums_that_the_race_leaves_out():
+    summary = Quorum().report(TWO_FOLLOWERS, SLOW).summary
+    assert "leaves out quorum 1, because" in " ".join(brief(summary, []))
 
 
 def test_the_computed_arrivals_have_the_order_of_the_acknowledgements():

@@ -13,6 +13,7 @@ from retinue.lab.experiments.legacy import comparable
 from retinue.lab.experiments.quorum import QuorumSettings
 from retinue.lab.reports import comparison
 from retinue.lab.reports.folder import read_record
+from retinue.lab.reports.text import WIDTH, lines_of
 from retinue.lab.results import NO, RunSummary, Verdict
 from tests.lab.reports.test_reports import record
 from tests.lab.simulating import drawn
@@ -35,6 +36,13 @@ def test_two_runs_are_compared_row_by_row() -> None:
     assert figures.rows == [[1, 100, 150, 150, 0, 1], [2, 200, 150, 75, 0, 2]]
     assert ["setting writes", "100", "7"] in how.rows
     assert [made_plot.name for made_plot in comparison.draw_comparison(a, b)] == ["comparison"]
+
+
+@pytest.mark.parametrize("length", range(5, 40, 5))
+def test_the_terminal_shows_no_figure_of_a_without_that_of_b(length: int) -> None:
+    a, b = (run(label, [{"quorum": 1, "mean (ms)": ms, "x" * length: ms}]) for label, ms in (("A", 1.0), ("B", 2.0)))
+    heading = lines_of(comparison.compare(a, b)[0], WIDTH)[1]
+    assert heading.endswith((" B", " B/A"))
 
 
 def test_rows_with_non_numeric_keys_are_compared_without_a_plot() -> None:

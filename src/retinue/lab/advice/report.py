@@ -9,7 +9,8 @@ from retinue.lab.advice.probes import TIMEOUT_MS
 from retinue.lab.advice.quorums import Advice, QuorumAdvice, last_to_ack, table_of
 from retinue.lab.histories.diagnosis import counted
 from retinue.lab.reports.figures import COLOURS, INK, PANEL_INCHES, QUIET, new_axes, new_figure, title
-from retinue.lab.reports.page import REPORT, write_page
+from retinue.lab.reports.folder import REPORT
+from retinue.lab.reports.page import write_page
 from retinue.lab.reports.phrases import rounded
 from retinue.lab.results import Analysis, Plot, table
 from retinue.plumbing.escaping import escape_controls
@@ -67,8 +68,6 @@ def _explanation(advice: Advice) -> Iterator[str]:
     """The sentences that explain the suggested quorum, and how to read the plot."""
     row = advice.suggested
     if row and advice.settings and advice.is_chosen:
-        if len(advice.settings) > 1:
-            yield "The table below has all the lines to copy."
         yield advice.reason
         if row.goes_on_without:
             yield f"Writes go on if {counted(row.goes_on_without, 'replica fails', 'replicas fail')}."
@@ -77,6 +76,8 @@ def _explanation(advice: Advice) -> Iterator[str]:
     if advice.lower_bound:
         yield "Real writes take longer than the probes."
     yield advice.note
+    if advice.is_chosen and len(advice.settings) > 1:
+        yield "The table below has all the lines to copy."
 
 
 def _caption(advice: Advice) -> str:

@@ -48,6 +48,8 @@ class Run[SampleT: msgspec.Struct]:
 
         `None` if the server was not restarted.
         """
+        self.why_stopped = ""
+        """Why the experiment has left out the rest of its run, without an error."""
         self.share = 0.0
         """The completed fraction, from 0 to 1."""
         self.what = "starting"

@@ -3,6 +3,9 @@
 Every schedule ends with the same checks: no acknowledged write is lost, the history is linearizable, and all replicas
 are equal. It also measures the time until writes succeeded again.
 
+A schedule in which a fault or repair failed passes no check. It still fails those that the failure cannot explain: no
+fault excuses a lost write or a history that is not linearizable, but a fault that remains excuses a lack of recovery.
+
 No faults are injected into a cluster that was not started for the experiment. It gets the same checks after the
 replication probe of `retinue check`, and after clients that read and write the same few keys.
 """
@@ -18,11 +21,13 @@ from itertools import pairwise
 from statistics import median
 from typing import Annotated
 
+import msgspec
 from msgspec import Meta
 
 from retinue.cluster.local.faults import Action
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum, RetinueError, SettingsError
+from retinue.lab.contention import MEASURE_AGAIN, SlowdownMeter, why_busy
 from retinue.lab.experiments.contract import (
     Experiment,
     Report,
@@ -45,6 +50,7 @@ from retinue.lab.experiments.faults_report import (
 )
 from retinue.lab.experiments.restarts import switch_quorum
 from retinue.lab.histories.checks import AT_LEADER, STRONG_ONLY, check_outcome
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.histories.history import Level, OperationOutcome, encode_history
 from retinue.lab.histories.recording import run_workload
 from retinue.lab.histories.replicas import NodeFacts, Settled, few_copies, known_from, node_facts
@@ -52,7 +58,8 @@ from retinue.lab.loads import closed_loop
 from retinue.lab.observed import Observed, ObservedAttempt
 from retinue.lab.options import Count, ExperimentSettings
 from retinue.lab.replication import ReplicationProbe
-from retinue.lab.results import Attachment
+from retinue.lab.reports.phrases import listed
+from retinue.lab.results import NO, UNDECIDED, Attachment
 from retinue.lab.schedules import (
     NAMED,
     REPAIRS,
@@ -63,7 +70,7 @@ from retinue.lab.schedules import (
     draw_schedule,
     named_schedule,
 )
-from retinue.lab.settling import KeyPoller, leader_of, settle, verdicts_on
+from retinue.lab.settling import KeyPoller, leader_of, proven_leader, settle, verdicts_on
 from retinue.lab.targets.contract import Target
 
 RETRY_MS = 3000.0
@@ -81,6 +88,8 @@ PROBE_TIMEOUT_MS = 10_000.0
 
 MAX_LISTED = 20
 """The maximum number of losses and violations listed. The counts include all of them."""
+
+RUN_AGAIN = "Run this schedule again on an idle machine."
 
 _VERSION = re.compile(r"(?<=Version )\d+|(?<=/writes/)\d+")
 
@@ -189,7 +198,10 @@ class Faults(Experiment[FaultsSettings, TrialResult]):
         return reasons | ({"schedules": "--schedule runs only one"} if settings.schedule else {})
 
     async def measure(self, target: Target, settings: FaultsSettings, run: Run[TrialResult]) -> None:
-        """Run the schedules in turn. A schedule that fails or is interrupted is reported too."""
+        """Run the schedules in turn. A schedule that fails or is interrupted is reported too.
+
+        The run stops after a schedule whose damage may remain, because the next one would be blamed for it.
+        """
         require_reads(target)
         if settings.quorum:
             check_target(target, (settings.quorum,), "--quorum")
@@ -216,6 +228,9 @@ class Faults(Experiment[FaultsSettings, TrialResult]):
                     run.samples.append(trial.result())
                     name = f"history-{trial.name.replace(' ', '-')}.jsonl"
                     run.attachments.append(Attachment(name, encode_history(trial.observed.history)))
+            if trial.excuse and (left := total - number - 1):
+                run.why_stopped = f"The lab left out {counted(left, 'schedule')}, because the cluster was not whole."
+                return
 
     def report(self, settings: FaultsSettings, samples: Sequence[TrialResult]) -> Report:
         """Tables, verdicts and plots, and a diagnosis of any differences."""
@@ -241,6 +256,8 @@ class _Trial(ABC):
         timeout_ms = PROBE_TIMEOUT_MS if target.faults is None else settings.write_timeout_ms
         self.observed = Observed(target, leader, timeout_ms)
         self.records: list[ActionRecord] = []
+        self.excuse = ""
+        """Why the cluster cannot be blamed if it has not recovered, and what to do; empty if it can."""
         self._target = target
         self._prefix = prefix
         self._settings = settings
@@ -267,6 +284,9 @@ class _Trial(ABC):
         """Check the history against the final state."""
         history = self.observed.history
         verdict = check_outcome(history, settled.dumps.get(settled.leader), self._target.now_ms(), levels)
+        answers = verdicts_on(settled, history, verdict)
+        if self._doubt():
+            answers = {question: NO if answer == NO else UNDECIDED for question, answer in answers.items()}
         self._ending = FinalState(
             waited_ms=settled.waited_ms,
             quiet_s=settled.quiet_ms / 1000,
@@ -276,9 +296,9 @@ class _Trial(ABC):
             broken=[*(str(violation) for violation in verdict.violations[:MAX_LISTED]), *broken],
             undecided=verdict.undecided,
             compared=settled.leader in settled.dumps,
-            answers=verdicts_on(settled, history, verdict),
+            answers=answers,
             once=len(known_from(history, settled).once),
-            few_copies=few_copies(history, settled, self._quorum) if self._quorum else 0,
+            few_copies=few_copies(history, settled, self._quorum) if self._quorum and not self.excuse else 0,
         )
 
     def result(self) -> TrialResult:
@@ -313,7 +333,19 @@ class _Trial(ABC):
             unknown=writes[OperationOutcome.UNKNOWN],
             operations=len(self.observed.history),
             ending=self._ending,
+            doubt=self._doubt(),
         )
+
+    def _doubt(self) -> str:
+        """The sentences on why the trial can pass no check, and what to do; empty if it can."""
+        # A promotion is a request that the cluster may refuse, and no check depends on its success.
+        failed = [record for record in self.records if record.detail and record.action is not Action.PROMOTE]
+        if not failed:
+            return self.excuse
+        first, *others = failed
+        more = f", and {counted(len(others), 'more action')}" if others else ""
+        failure = f"The lab's action “{first.label}” failed ({first.detail.rstrip('.')}){more}."
+        return f"{failure} {self.excuse or RUN_AGAIN}"
 
 
 class _FaultTrial(_Trial):
@@ -322,7 +354,6 @@ class _FaultTrial(_Trial):
     def __init__(self, target: Target, leader: str, prefix: str, settings: FaultsSettings, schedule: Schedule) -> None:
         super().__init__(target, leader, prefix, settings, schedule.name, schedule.quorum)
         self._schedule = schedule
-        self._violations: list[str] = []
         self._ended = False
         self._background: list[asyncio.Task[None]] = []
 
@@ -339,13 +370,15 @@ class _FaultTrial(_Trial):
             async for record in player.play():
                 self._follow_up(record)
                 successor = record.node if record.action is Action.PROMOTE else successor
-                run.at(0.8 * self._now_ms() / self._schedule.duration_ms, str(record))
+                run.at(0.8 * min(1, len(self.records) / len(self._schedule.events)), str(record))
             run.at(0.8, "waiting for writes to resume")
-            await self._wait_for_writes(player, successor)
+            meter = SlowdownMeter()  # Not earlier: restarting nodes under load keeps a small machine busy by itself.
+            has_stalled = not player.unrepaired and not await self._wait_for_writes(player, successor)
             self._ended = True
             await asyncio.gather(*clients)
-            run.at(0.8, "waiting for the followers")
-            await asyncio.gather(*self._background)
+            if not player.unrepaired:
+                run.at(0.8, "waiting for the followers")
+                await asyncio.gather(*self._background)
         finally:
             self._ended = True
             for task in (*clients, polling, *self._background):
@@ -353,15 +386,39 @@ class _FaultTrial(_Trial):
             await asyncio.gather(*clients, polling, *self._background, return_exceptions=True)
         self._load_ended_ms = self._target.now_ms()
         run.at(0.9, "comparing replicas")
-        settled = await settle(self._target, KeyPoller(self._target, self._prefix), timeout_ms=settings.settle_s * 1000)
-        silent = [
+        settled = await self._settle(0 if player.unrepaired else settings.settle_s * 1000)
+        self._judge(settled, player.unrepaired, 1 if self._target.virtual else meter.read(), has_stalled=has_stalled)
+
+    async def _settle(self, timeout_ms: float) -> Settled:
+        """Wait until the replicas are equal. If they differ, only the data of a proven leader is the final state."""
+        poller = KeyPoller(self._target, self._prefix)
+        settled = await settle(self._target, poller, timeout_ms=timeout_ms)
+        if settled.equal:
+            return settled
+        leader = await proven_leader(self._target, self._keys[0])
+        await poller.poll()
+        return poller.settled(leader or "", settled.waited_ms)
+
+    def _judge(self, settled: Settled, unrepaired: Sequence[str], slowdown: float, *, has_stalled: bool) -> None:
+        """Check the history, and the recovery unless an unrepaired fault or a busy machine may have hindered it."""
+        timeout = f"{self._settings.settle_s:g} s"
+        lapses = [f"no write was committed within {timeout} after everything was healed"] if has_stalled else []
+        lapses += [
             f"{node} does not respond after all faults were healed: {why.rstrip('.')}"
             for node, why in settled.silent.items()
         ]
+        if not settled.leader and not lapses:
+            lapses.append("no node leads after all faults were healed")
+        if unrepaired:
+            self.excuse = f"A fault may have remained on {listed(unrepaired)}, so recovery is not judged. {RUN_AGAIN}"
+        elif (lapses or not settled.equal) and (busy := why_busy(slowdown)):
+            self.excuse = f"The cluster did not recover within {timeout}, but {busy}. {MEASURE_AGAIN}"
+        if self.excuse:
+            lapses, settled = [], msgspec.structs.replace(settled, differences={})
         moved = any(record.action is Action.PROMOTE for record in self.records)
-        known = known_from(observed.history, settled, self._quorum)
+        known = known_from(self.observed.history, settled, self._quorum)
         nodes = [node_facts(node, found, known) for node, found in settled.differences.items()]
-        self._end(settled, STRONG_ONLY if moved else AT_LEADER, nodes, [*self._violations, *silent])
+        self._end(settled, STRONG_ONLY if moved else AT_LEADER, nodes, lapses)
 
     async def _client(self, number: int) -> None:
         observed = self.observed
@@ -405,19 +462,21 @@ class _FaultTrial(_Trial):
                 record.caught_up_ms = self._now_ms() - record.at_ms
                 return
 
-    async def _wait_for_writes(self, player: SchedulePlayer, successor: str) -> None:
-        """Wait until a write commits that began after the healing; promote `successor` if no node leads."""
+    async def _wait_for_writes(self, player: SchedulePlayer, successor: str) -> bool:
+        """Wait until a write commits that began after the healing, and return whether one did in time.
+
+        `successor` is promoted if no node leads.
+        """
         healed_ms = tried_ms = self._target.now_ms()
         while not self._committed_since(healed_ms):
             now_ms = self._target.now_ms()
             if now_ms >= healed_ms + self._settings.settle_s * 1000:
-                timeout = f"{self._settings.settle_s:g} s"
-                self._violations.append(f"no write was committed within {timeout} after everything was healed")
-                return
+                return False
             if now_ms >= tried_ms + PROMOTE_AFTER_MS:
                 tried_ms = now_ms
                 self._follow_up(await player.do(Action.PROMOTE, successor))
             await asyncio.sleep(0.05)
+        return True
 
     def _committed_since(self, since_ms: float) -> bool:
         """Whether a write that began after `since_ms` has committed. Attempts are ordered by their end."""

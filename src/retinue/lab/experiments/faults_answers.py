@@ -4,12 +4,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from statistics import fmean
 from typing import TYPE_CHECKING
 
+from retinue.cluster.local.faults import Action
 from retinue.lab.histories.diagnosis import counted
 from retinue.lab.results import YES, Verdict
 from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
 
 if TYPE_CHECKING:
     from retinue.lab.experiments.faults_report import TrialResult
+
+SLOW_ACTION_MS = 2000.0
+"""The duration from which a fault or repair has noticeably stretched its schedule."""
 
 
 def explain_losses(results: Sequence[TrialResult], verdicts: Mapping[str, Verdict], *, violated: bool) -> Iterator[str]:
@@ -29,15 +33,16 @@ def _losses_answer(results: Sequence[TrialResult], violated: bool) -> str:
     checked = [result for result in results if result.answer(KEPT) == YES]
     if not checked:
         return "This run cannot tell whether an acknowledged write is lost."
-    faults = sum(result.faults for result in checked)
-    kept = (
-        f"0 of {_acknowledged(checked)} were lost in a run with {counted(faults, 'fault') if faults else 'no faults'}"
-    )
-    if violated:
-        return f"{kept}, but the run violated another guarantee."
+    faults = sum(result.faults for result in results)
+    run = f"a run with {counted(faults, 'fault') if faults else 'no faults'}"
+    violation = ", but the run violated another guarantee" if violated else ""
     if unchecked := len(results) - len(checked):
-        return f"{kept}, but {counted(unchecked, 'more schedule')} could not be checked."
-    return f"No: {kept}."
+        kept = sum(result.committed for result in checked)
+        return (
+            f"Of {_acknowledged(results)} in {run}, {kept:,} were kept and the others, in "
+            f"{counted(unchecked, 'schedule')}, are undecided{violation}."
+        )
+    return f"{'' if violated else 'No: '}0 of {_acknowledged(results)} were lost in {run}{violation}."
 
 
 def _acknowledged(results: Sequence[TrialResult]) -> str:
@@ -57,7 +62,21 @@ def explain_availability(results: Sequence[TrialResult], outage_ms: float) -> It
         yield f"The longest outage lasted {longest_ms:,.0f} ms, and {available}."
     else:
         yield f"There was no outage, and {available}."
+    yield from _own_share(results)
     yield f"An outage is a time without a commit of at least {outage_ms:g} ms and twice the median latency."
     yield "Availability is the share of attempts that committed in a bar of the plot, averaged over the bars."
     if any(result.attempts("waiting") for result in results):
         yield "An unusually slow attempt counts against it in each bar through which it waits."
+
+
+def _own_share(results: Sequence[TrialResult]) -> Iterator[str]:
+    """The sentences on what the lab itself may have added to the outages."""
+    if any(result.doubt for result in results):
+        yield "These figures include an undecided schedule, whose outages may be the lab's own doing."
+    actions = [record for result in results for record in result.deeds if record.action is not Action.PROMOTE]
+    slowest = max(actions, key=lambda record: record.took_ms, default=None)
+    if slowest and slowest.took_ms >= SLOW_ACTION_MS:
+        yield (
+            f"The lab needed {slowest.took_ms:,.0f} ms for “{slowest.label}”, which prolonged any fault at that "
+            "time: on an idle machine, outages may be shorter."
+        )

@@ -15,7 +15,20 @@ from retinue.lab.experiments.faults_answers import explain_availability, explain
 from retinue.lab.histories.diagnosis import Facts, NamedDefect, counted, diagnose
 from retinue.lab.histories.replicas import NodeFacts, summed
 from retinue.lab.reports.figures import COLOURS, INK, LEGEND_STYLE, PANEL_INCHES, QUIET, new_axes, new_figure, title
-from retinue.lab.results import NO, UNDECIDED, YES, Analysis, Plot, Row, RunSummary, Verdict, all_of, grouped, table
+from retinue.lab.results import (
+    NO,
+    UNDECIDED,
+    YES,
+    Analysis,
+    Plot,
+    ResultTable,
+    Row,
+    RunSummary,
+    Verdict,
+    all_of,
+    grouped,
+    table,
+)
 from retinue.lab.schedules import REPAIRS, ActionRecord
 from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
 
@@ -149,6 +162,8 @@ class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
     """The state at the end; `None` if the schedule was aborted."""
     length_ms: float | None = None
     """When the last bin ends; `None` in the results of releases that kept only whole bins."""
+    doubt: str = ""
+    """Why the lab's own failure keeps the schedule from passing any check, and what to do; empty if nothing does."""
 
     @property
     def bin_lengths_ms(self) -> list[float]:
@@ -208,7 +223,25 @@ def summarize(results: Sequence[TrialResult]) -> RunSummary:
     broken = [f"{result.schedule}: {each}." for result in results if result.ending for each in result.ending.broken]
     violations = [each.summary for each in defects] + broken
     verdicts = _verdicts(results, bool(violations))
-    tables = [
+    tables = _tables(results, defects)
+    losses = " ".join(explain_losses(results, verdicts, violated=bool(violations)))
+    availability = " ".join([*explain_availability(results, OUTAGE_MS), *_outcomes_caption(results)])
+    return RunSummary(
+        tables=[made for made in tables if made.rows],
+        analyses=[
+            Analysis("Is any acknowledged write lost?", "", losses),
+            Analysis("What happens to the writes?", OUTCOMES_PLOT, availability),
+        ],
+        key_table=tables[0],
+        conclusion=" ".join(verdicts[name].why for name in (KEPT, LINEARIZABLE) if verdicts[name].answer == YES),
+        verdicts=verdicts,
+        violations=violations,
+        undecided=[f"{result.schedule}: {result.doubt}" for result in results if result.doubt],
+    )
+
+
+def _tables(results: Sequence[TrialResult], defects: Sequence[NamedDefect]) -> list[ResultTable]:
+    return [
         table(
             _heading(results),
             [_quorum_row(quorum, found) for quorum, found in grouped(results, "quorum").items()],
@@ -234,22 +267,16 @@ def summarize(results: Sequence[TrialResult]) -> RunSummary:
             "Caught up: the node has all that had been acknowledged when it was repaired.",
         ),
         table("The errors of attempts that did not commit, in all schedules", _errors(results), keys=2),
+        table(
+            "Actions that failed",
+            _failed_actions(results),
+            "A failed fault or repair leaves its schedule undecided. A failed promotion does not: a node may refuse "
+            "it, or be down, and no check depends on it.",
+            keys=2,
+        ),
         table("Keys on which followers differ from the leader for good", _differences(results)),
         table("Faults found", [{"fault": each.name, "seen": each.seen, "cure": each.cure} for each in defects]),
     ]
-    losses = " ".join(explain_losses(results, verdicts, violated=bool(violations)))
-    availability = " ".join([*explain_availability(results, OUTAGE_MS), *_outcomes_caption(results)])
-    return RunSummary(
-        tables=[made for made in tables if made.rows],
-        analyses=[
-            Analysis("Is any acknowledged write lost?", "", losses),
-            Analysis("What happens to the writes?", OUTCOMES_PLOT, availability),
-        ],
-        key_table=tables[0],
-        conclusion=" ".join(verdicts[name].why for name in (KEPT, LINEARIZABLE) if verdicts[name].answer == YES),
-        verdicts=verdicts,
-        violations=violations,
-    )
 
 
 def _heading(results: Sequence[TrialResult]) -> str:
@@ -310,6 +337,15 @@ def _errors(results: Sequence[TrialResult]) -> list[Row]:
     ]
 
 
+def _failed_actions(results: Sequence[TrialResult]) -> list[Row]:
+    return [
+        {"schedule": result.schedule, "at (s)": record.at_ms / 1000, "action": record.label, "error": record.detail}
+        for result in results
+        for record in result.deeds
+        if record.detail
+    ]
+
+
 def _times(results: Sequence[TrialResult]) -> list[Row]:
     rows = []
     records = [record for result in results for record in result.deeds]
@@ -345,9 +381,17 @@ def _verdicts(results: Sequence[TrialResult], violated: bool) -> dict[str, Verdi
     silent = sum(not ending.compared for ending in endings)
     unread = f" The leader could not be read after {counted(silent, 'schedule')}." if silent else ""
     unstopped = " No node was stopped." if results[0].schedule == NO_FAULTS else ""
-    losses = f"{lost:,} lost" if any(result.lost is not None for result in results) else "none checked for loss"
-    equal = sum(result.answer(EQUAL) == YES for result in results)
-    equality = f"All nodes were equal after {equal} of {counted(len(results), 'schedule')}."
+    doubted = sum(bool(result.doubt) for result in results if result.ending)
+    failed = f" The lab's own failure leaves {counted(doubted, 'schedule')} undecided." if doubted else ""
+    checked = [result.committed for result in results if result.lost is not None]
+    losses = f"{lost:,} lost" if checked else "none checked for loss"
+    if 0 < len(checked) < len(results):
+        losses = f"{sum(checked):,} checked, {losses}"
+    equal = Counter(result.answer(EQUAL) for result in results)
+    unknown = f"; that is undecided for {equal[UNDECIDED]}" if equal[UNDECIDED] else ""
+    equality = f"All nodes were equal after {equal[YES]} of {counted(len(results), 'schedule')}{unknown}."
+    if equal[UNDECIDED] == len(results):
+        equality = "No schedule shows whether all nodes end up equal."
     order = all_of(result.answer(LINEARIZABLE) for result in results)
     orders = {
         YES: f"The history of {counted(operations, 'operation')} is linearizable.",
@@ -357,7 +401,7 @@ def _verdicts(results: Sequence[TrialResult], violated: bool) -> dict[str, Verdi
     found = {
         KEPT: Verdict(
             all_of(result.answer(KEPT) for result in results),
-            f"{counted(committed, 'write')} acknowledged, {losses}.{unread}{unjudged}{unstopped}",
+            f"{counted(committed, 'write')} acknowledged, {losses}.{unread}{unjudged}{failed}{unstopped}",
         ),
         LINEARIZABLE: Verdict(order, orders[order]),
         EQUAL: Verdict(
@@ -431,11 +475,10 @@ def _draw_action(axes: Axes, record: ActionRecord, height: float, end_s: float) 
     at_s = record.at_ms / 1000
     axes.vlines(at_s, 0, height, color=INK, linewidth=0.6, linestyle=(0, (2, 2)), zorder=3)
     _mark(axes, record, height)
-    label = f"{record.action.value} {record.node}{' (failed)' if record.detail else ''}"
     offset, side = (7, "left") if at_s < 0.55 * end_s else (-7, "right")
     backing = {"facecolor": "white", "linewidth": 0, "pad": 0.5}
     style: dict[str, Any] = {"ha": side, "va": "center", "fontsize": 10, "color": INK, "bbox": backing}
-    axes.annotate(label, (at_s, height), (offset, 0), textcoords="offset points", zorder=5, **style)
+    axes.annotate(str(record), (at_s, height), (offset, 0), textcoords="offset points", zorder=5, **style)
 
 
 def _stack(axes: Axes, result: TrialResult) -> float:

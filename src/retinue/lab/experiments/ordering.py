@@ -16,7 +16,7 @@ from msgspec import Meta
 from retinue.core.events import Outcome
 from retinue.errors import SettingsError
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, choose_quorum
-from retinue.lab.inference import allowed_ms, latency_verdict, standard_error_in_order
+from retinue.lab.inference import MeanLatency, allowed_ms, latency_verdict, standard_error_in_order
 from retinue.lab.loads import IN_FLIGHT_LIMIT, new_key_prefix, open_loop
 from retinue.lab.options import LARGEST, Count, ExperimentSettings, LargestDelay, check_quorums
 from retinue.lab.reports.figures import Panel, PlotSeries, plot, points
@@ -154,7 +154,7 @@ def _summary(settings: OrderingSettings, samples: Sequence[OrderingSample], rows
     acknowledged = all_succeeded(
         sum(sample.acknowledged for sample in samples), len(samples), "writes were acknowledged"
     )
-    as_theory = latency_verdict((row["mean (ms)"], row["expected (ms)"], row["allowed ± (ms)"]) for row in rows)
+    as_theory = latency_verdict([*map(MeanLatency.of, rows)], settings.slowdown)
     failures = but_failed(sum(not sample.acknowledged for sample in samples), len(samples), "writes")
     analyses = [Analysis("What does order cost?", MEAN_PLOT, "No write was acknowledged, so the cost is unknown.")]
     if rows:

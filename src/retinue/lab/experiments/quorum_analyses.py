@@ -6,9 +6,11 @@ They must hold for any target and for an incomplete run, so each one depends on 
 import math
 from collections.abc import Iterator, Mapping, Sequence
 
+from retinue.lab.contention import why_busy
 from retinue.lab.experiments.quorum_answers import latency_answer, replicas_answer
 from retinue.lab.experiments.quorum_samples import BEHIND, DIVERGED, QuorumSettings
 from retinue.lab.histories.diagnosis import counted, slower_than_all
+from retinue.lab.inference import SHORT_DELAY_MS
 from retinue.lab.options import Delivery
 from retinue.lab.reports.phrases import ends, listed
 from retinue.lab.results import Row, Verdict
@@ -29,19 +31,21 @@ def explain_latency(settings: QuorumSettings, rows: Sequence[Row], as_theory: Ve
         yield from _effect_of_delays(settings, known)
     if known[0]["expected (ms)"] is not None:
         yield f"Theory predicts {_expected_at_ends(known)}."
-    if own_work := own_work_of(rows):
+    if own_work := own_work_of(settings, rows):
         yield f"{own_work}, which is the largest median overhead of any quorum."
     if as_theory is not None:
         yield as_theory.why
     if failed := sum(row["failed"] for row in rows):
         yield f"These figures leave out {counted(failed, 'write')} that got no acknowledgement."
-    yield from _likely_cause(settings, known)
+    if not why_busy(settings.slowdown):
+        yield from _likely_cause(settings, known)
 
 
-def own_work_of(rows: Sequence[Row]) -> str:
+def own_work_of(settings: QuorumSettings, rows: Sequence[Row]) -> str:
     """A clause on what a write takes beyond its simulated delay; empty if the server does not report its delays."""
     overheads_ms = [row["overhead p50 (ms)"] for row in rows if not math.isnan(row["overhead p50 (ms)"])]
-    return f"The cluster itself adds {max(overheads_ms):,.1f} ms a write" if overheads_ms else ""
+    who = "The cluster and the busy machine add" if why_busy(settings.slowdown) else "The cluster itself adds"
+    return f"{who} {max(overheads_ms):,.1f} ms a write" if overheads_ms else ""
 
 
 def _expected_at_ends(rows: Sequence[Row]) -> str:
@@ -51,7 +55,8 @@ def _expected_at_ends(rows: Sequence[Row]) -> str:
 def _effect_of_delays(settings: QuorumSettings, rows: Sequence[Row]) -> Iterator[str]:
     first, last = rows[0], rows[-1]
     if not settings.conditions.delayed:
-        yield "Without simulated delays, these times are the cluster's own work."
+        busy = ", on a busy machine" if why_busy(settings.slowdown) else ""
+        yield f"Without simulated delays, these times are the cluster's own work{busy}."
     elif settings.distances_ms:
         yield f"With the {settings.simulated_delay}, that is the k-th nearest follower."
     elif not settings.has_spread:
@@ -71,7 +76,7 @@ def _likely_cause(settings: QuorumSettings, rows: Sequence[Row]) -> list[str]:
     for row in rows:
         theory = settings.theory(settings.followers, row["pieces/s"])
         slowest_ms = settings.longest_delay_ms() if theory is None else theory.mean()
-        if settings.conditions.delayed and math.isnan(row["overhead p50 (ms)"]):
+        if slowest_ms >= SHORT_DELAY_MS and math.isnan(row["overhead p50 (ms)"]):
             fault = slower_than_all(row["quorum"], row["mean (ms)"] - row["mean ± (ms)"], slowest_ms)
             if fault is not None:
                 return [f"{fault.name.capitalize()}: {fault.seen}. Likely {fault.cause}. Fix: {fault.cure}."]

@@ -4,10 +4,11 @@ The arrivals are computed. A write reaches a follower when its simulated delay h
 has its delays to all followers.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from statistics import median
 from typing import NamedTuple
 
+from retinue.lab.contention import MEASURE_AGAIN, why_busy
 from retinue.lab.experiments.quorum_samples import SETTLED, WRITE, QuorumSample, QuorumSettings, acknowledged
 from retinue.lab.histories.diagnosis import counted
 from retinue.lab.options import Delivery
@@ -24,6 +25,8 @@ MAX_OVERHEAD_SHARE = 0.05
 The overhead is the part of a latency that the simulated delays do not explain, and is given here as a share of their
 range. Writes are timed by their client, so a larger overhead would blur the order.
 """
+
+NOT_COMPARED = "the replicas were not compared after settling. Let a run finish, with followers that the lab can read."
 
 
 class WriteArrival(NamedTuple):
@@ -61,33 +64,55 @@ class Race(NamedTuple):
     """How many cells of these quorums really differed from the leader's after settling."""
     full_quorum: int
     """The quorum at which a write waits for every follower."""
+    left_out: dict[str, list[int]]
+    """The quorums whose order is unknown, by the reason and the advice."""
+    why_none: str = ""
+    """Why the run's settings allow no race at any quorum, and what to do."""
 
 
 def race_of(settings: QuorumSettings, samples: Sequence[QuorumSample]) -> Race:
     """Compute the arrivals of each quorum that has the data for it."""
-    cells, differing = [], 0
+    if why_none := _why_no_race(settings):
+        return Race([], 0, settings.followers, {}, why_none)
+    cells, differing, left_out = [], 0, dict[str, list[int]]()
     for quorum, here in grouped(samples, "quorum").items():
         writes = [sample for sample in here if sample.kind == WRITE]
         settled = [sample for sample in here if sample.moment == SETTLED and sample.cells]
-        if not (settled and _is_order_known(settings, writes)):
+        if why := _why_order_is_unknown(settings, writes) or ("" if settled else NOT_COMPARED):
+            left_out.setdefault(why, []).append(quorum)
             continue
         differing += sum(sample.differing for sample in settled)
         for of_key in grouped(writes, "key").values():
             cells += [KeyArrivals(quorum, _arrivals(of_key, follower)) for follower in range(settings.followers)]
-    return Race(cells, differing, settings.followers)
+    return Race(cells, differing, settings.followers, left_out)
 
 
-def _is_order_known(settings: QuorumSettings, writes: Sequence[QuorumSample]) -> bool:
-    """Whether these writes could overtake each other, and their simulated delays show which ones did.
+def _why_no_race(settings: QuorumSettings) -> str:
+    """The sentences on why no run with these settings can show a race, and what to do; empty if one can."""
+    if settings.other_server:
+        return "This server does not report the delay of each copy. `retinue check` tests a server for the race."
+    if settings.delivery is not Delivery.INDEPENDENT:
+        return "The race needs links on which writes can overtake each other: measure with --delivery=independent."
+    if not settings.has_spread:
+        return "The race needs delays that vary, so that writes overtake each other: give them a range."
+    return ""
+
+
+def _why_order_is_unknown(settings: QuorumSettings, writes: Sequence[QuorumSample]) -> str:
+    """Why the simulated delays do not show which of these writes overtook others, and what to do; empty if they do.
 
     The delays come from the receipt of each write. A failed write has none, so all must have been acknowledged.
     """
-    if not (writes and settings.has_spread and settings.delivery is Delivery.INDEPENDENT):
-        return False
-    if len(acknowledged(writes)) < len(writes) or any(len(write.delays_ms) != settings.followers for write in writes):
-        return False
+    if not writes or len(acknowledged(writes)) < len(writes):
+        return "not every write was acknowledged. Measure again."
+    if any(len(write.delays_ms) != settings.followers for write in writes):
+        return "the delays of some copies were not reported. Measure again while all followers are connected."
     overhead_ms = median(write.latency_ms - (write.drawn_ms or 0) for write in writes)
-    return overhead_ms <= MAX_OVERHEAD_SHARE * (settings.max_delay_ms - settings.min_delay_ms)
+    if overhead_ms <= MAX_OVERHEAD_SHARE * (settings.max_delay_ms - settings.min_delay_ms):
+        return ""
+    if why_busy(settings.slowdown):
+        return f"the busy machine blurred the order of arrival. {MEASURE_AGAIN}"
+    return "the cluster's own work blurred the order of arrival. Measure with a wider range of delays."
 
 
 def _arrivals(writes: Sequence[QuorumSample], follower: int) -> list[WriteArrival]:
@@ -115,8 +140,22 @@ def old_by_quorum(race: Race) -> dict[int, int]:
 
 
 def race_analysis(race: Race) -> Analysis:
-    """The analysis "What if the last arrival won?". `race` must have cells."""
-    return Analysis("What if the last arrival won?", PLOT_NAME, " ".join(_explain(race)))
+    """The analysis "What if the last arrival won?". It says what it leaves out, and why."""
+    findings = _explain(race) if race.cells else ["This run cannot tell.", race.why_none]
+    text = " ".join(filter(None, [*findings, *race_omissions(race)]))
+    return Analysis("What if the last arrival won?", PLOT_NAME if race.cells else "", text)
+
+
+def race_omissions(race: Race) -> list[str]:
+    """For each reason why the analysis leaves out quorums, the sentences that say so."""
+    return [
+        f"The analysis of the race leaves out {_named(quorums)}, because {why}"
+        for why, quorums in race.left_out.items()
+    ]
+
+
+def _named(quorums: Collection[int]) -> str:
+    return f"{'quorum' if len(quorums) == 1 else 'the quorums'} {listed(map(str, quorums))}"
 
 
 def _explain(race: Race) -> Iterator[str]:
@@ -139,7 +178,7 @@ def _explain(race: Race) -> Iterator[str]:
         "A follower that stores whatever arrives would let such a late copy replace the newer value, and stay wrong if "
         "that copy is the last. Here the leader gives each write a version, and a follower keeps the highest."
     )
-    yield f"The counts cover {'quorum' if len(old) == 1 else 'the quorums'} {listed(map(str, old))}."
+    yield f"The counts cover {_named(old)}."
     if at_full_quorum := old.get(race.full_quorum):
         yield f"Waiting for all followers is no cure: it would still leave {counted(at_full_quorum, 'old cell')}."
     yield "The arrivals are computed, not observed: each is the start of its write plus the delay that the leader drew."

@@ -16,7 +16,7 @@ from retinue.lab.experiments.contract import (
 )
 from retinue.lab.experiments.quorum_analyses import explain_latency, explain_replicas, own_work_of
 from retinue.lab.experiments.quorum_plots import plots_of
-from retinue.lab.experiments.quorum_race import Race, old_by_quorum, race_analysis, race_of
+from retinue.lab.experiments.quorum_race import Race, old_by_quorum, race_analysis, race_of, race_omissions
 from retinue.lab.experiments.quorum_samples import (
     AT_ONCE,
     BEHIND,
@@ -36,7 +36,10 @@ from retinue.lab.experiments.quorum_samples import (
 )
 from retinue.lab.histories.diagnosis import counted
 from retinue.lab.inference import (
+    REJECTION_LEVEL,
     STANDARD_ERRORS,
+    Fit,
+    MeanLatency,
     allowed_ms,
     fit_p_value,
     fit_verdict,
@@ -96,17 +99,17 @@ def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Se
     analyses = [
         Analysis("How does the quorum change the latency?", "latency", " ".join(latency)),
         Analysis("Do the replicas match the leader?", "replicas", " ".join(replicas)),
+        race_analysis(race),
     ]
-    if race.cells:
-        analyses.append(race_analysis(race))
     return RunSummary(
         tables=[made for made in tables if made.rows],
         analyses=analyses,
         workload=settings.workload,
         key_table=_key_table(setup, rows),
-        conclusion=_conclusion(rows, verdicts["replicas_equal"]),
+        conclusion=_conclusion(settings, rows, verdicts["replicas_equal"]),
         verdicts=verdicts,
         violations=_violations(rows),
+        omissions=race_omissions(race),
     )
 
 
@@ -184,7 +187,8 @@ def _notes(settings: QuorumSettings, rows: Sequence[Row]) -> list[str]:
     if settings.delivery is Delivery.INDEPENDENT:
         notes += [
             "Overhead is latency minus the simulated delay that the write had to wait for.",
-            "p of the law: the p-value of a Kolmogorov-Smirnov test against the predicted distribution.",
+            "p of the law: the p-value of a Kolmogorov-Smirnov test of the latencies' shape, whatever their mean.",
+            f"The shape differs from the predicted one if p is below {REJECTION_LEVEL:g}.",
         ]
     if any(row["pieces/s"] is not None for row in rows):
         notes.append("Pieces: chunks sent to each replica. Several writes may share one.")
@@ -255,12 +259,16 @@ def _verdicts(settings: QuorumSettings, rows: Sequence[Row]) -> dict[str, Verdic
     if not settings.delay_known or (delayed and settings.delivery is Delivery.UNKNOWN):
         verdicts["latency_as_theory"] = Verdict(UNDECIDED, no_theory(settings))
     elif delayed:
-        compared = [(row["mean (ms)"], row["expected (ms)"], row["allowed ± (ms)"]) for row in known]
-        if settings.distances_ms:  # Followers too near to measure count only if they disagree with theory.
-            compared = [one for one in compared if max(one[1], abs(one[0] - one[1])) > one[2]] or compared
-        verdicts["latency_as_theory"] = latency_verdict(compared)
+        means = [*map(MeanLatency.of, known)]
+        if settings.distances_ms:  # Followers too near to measure count only if they are outside the tolerance.
+            means = [mean for mean in means if max(mean.expected_ms, abs(mean.slower_ms)) > mean.tolerance_ms] or means
+        verdicts["latency_as_theory"] = latency_verdict(means, settings.slowdown)
     if settings.has_spread and settings.delivery is Delivery.INDEPENDENT:
-        verdicts["latencies_follow_the_law"] = fit_verdict([row["p of the law"] for row in known])
+        fits = [
+            Fit(row["p of the law"], MeanLatency.of(row), settings.latency_dist(row["quorum"]).standard_deviation())
+            for row in known
+        ]
+        verdicts["latencies_follow_the_law"] = fit_verdict(fits, settings.slowdown)
     verdicts["replicas_equal"] = judged(
         (None if row[DIVERGED] is None else not row[DIVERGED] for row in rows),
         yes="All replicas ended up equal.",
@@ -270,8 +278,8 @@ def _verdicts(settings: QuorumSettings, rows: Sequence[Row]) -> dict[str, Verdic
     return verdicts
 
 
-def _conclusion(rows: Sequence[Row], equality: Verdict) -> str:
-    own_work = own_work_of(rows)
+def _conclusion(settings: QuorumSettings, rows: Sequence[Row], equality: Verdict) -> str:
+    own_work = own_work_of(settings, rows)
     if not own_work:
         return equality.why
     ended = equality.why[0].lower() + equality.why[1:]

@@ -20,6 +20,7 @@ from scipy import stats
 
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError
+from retinue.lab.contention import unless_busy
 from retinue.lab.experiments.contract import (
     Experiment,
     Report,
@@ -30,12 +31,13 @@ from retinue.lab.experiments.contract import (
 )
 from retinue.lab.experiments.restarts import switch_quorum
 from retinue.lab.histories.diagnosis import counted
-from retinue.lab.inference import BLOCKS, standard_error
+from retinue.lab.inference import BLOCKS, SHORT_DELAY_MS, TOO_SHORT, standard_error
 from retinue.lab.loads import new_key_prefix, open_loop
 from retinue.lab.options import Count, Delivery, LargestDelay, SeveralQuorums, some_quorums
 from retinue.lab.reports.figures import Panel, PlotSeries, curve, plot, points
 from retinue.lab.reports.phrases import ends, listed, rounded
 from retinue.lab.results import (
+    NO,
     UNDECIDED,
     YES,
     Analysis,
@@ -185,7 +187,7 @@ def _summary(
     ]
     verdicts = {}
     if local:
-        verdicts["stale_as_theory"] = _theory_verdict(totals) if known else Verdict(UNDECIDED, no_theory(settings))
+        verdicts["stale_as_theory"] = _as_theory(settings, totals) if known else Verdict(UNDECIDED, no_theory(settings))
     if waits:
         verdicts["session_reads_fresh"] = _freshness(waits)
     return RunSummary(
@@ -367,8 +369,8 @@ def _against_theory(settings: StalenessSettings, quorum: int, reads: Sequence[Re
     }
 
 
-def _theory_verdict(totals: Sequence[Row]) -> Verdict:
-    return judged(
+def _as_theory(settings: StalenessSettings, totals: Sequence[Row]) -> Verdict:
+    verdict = judged(
         (
             abs(row["above expected"]) <= row["allowed ±"]
             if row["writes"] >= MIN_WRITES and row["allowed ±"] <= 100 * LARGEST_ALLOWANCE
@@ -379,6 +381,9 @@ def _theory_verdict(totals: Sequence[Row]) -> Verdict:
         no="The rate of stale reads differs from theory.",
         undecided="There are too few reads to compare with theory.",
     )
+    if verdict.answer == NO and settings.longest_delay_ms() < SHORT_DELAY_MS:
+        return Verdict(UNDECIDED, TOO_SHORT)
+    return unless_busy(verdict, settings.slowdown)
 
 
 def _session_row(quorum: int, reads: Sequence[ReadSample]) -> Row:

@@ -227,12 +227,12 @@ def _report_folder(arguments: argparse.Namespace) -> Path:
 
 
 def _finish(arguments: argparse.Namespace, batch: ClassCheck) -> None:
-    from retinue.lab.grader.page import REPORT, write_report
+    from retinue.lab.grader.page import write_report
 
     if batch.results[1:]:
         write_report(batch.folder, batch.results)
     for checked in batch.results:
-        checked.report = str(batch.folder / REPORT) if batch.results[1:] or checked.folder else ""
+        checked.report = str(batch.folder / folders.REPORT) if batch.results[1:] or checked.folder else ""
     _show(arguments, batch.results)
 
 

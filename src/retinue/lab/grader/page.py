@@ -14,10 +14,9 @@ from retinue.lab.grader.probes.findings import Grid, Timeline
 from retinue.lab.grader.result import Checked
 from retinue.lab.grader.screen import demand_of, tally, why_skipped
 from retinue.lab.histories.diagnosis import counted
-from retinue.lab.reports.folder import write_file
+from retinue.lab.reports.folder import REPORT, write_file
 from retinue.lab.reports.templates import environment
 
-REPORT = "report.html"
 MOST_TICKS = 8
 GRID_COLUMNS = 6
 """How many columns of a `Grid`, the evidence of a finding, fit on a printed page beside the names of the nodes."""

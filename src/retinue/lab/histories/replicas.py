@@ -92,7 +92,7 @@ class Settled(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def equal(self) -> bool:
         """Whether all nodes responded and hold the same data."""
-        return not self.silent and not any(self.differences.values())
+        return self.leader in self.dumps and not self.silent and not any(self.differences.values())
 
 
 # --- why a follower differs ---
@@ -210,11 +210,14 @@ def summed(nodes: Iterable[NodeFacts]) -> tuple[NodeFacts, ...]:
 
 
 def few_copies(history: Sequence[Operation], settled: Settled, quorum: int) -> int:
-    """Count the keys whose acknowledged value at the leader is on fewer followers than the quorum."""
+    """Count the keys whose acknowledged value at the leader is on fewer followers than the quorum.
+
+    A follower that did not respond may have any value.
+    """
     acknowledged = {op.value for op in history if op.kind is OperationKind.PUT and op.ok}
     followers = [dump for node, dump in settled.dumps.items() if node != settled.leader]
     found = 0
     for key, cell in settled.dumps.get(settled.leader, {}).items():
         if cell.value in acknowledged:
-            found += sum(dump.get(key) == cell for dump in followers) < quorum
+            found += sum(dump.get(key) == cell for dump in followers) + len(settled.silent) < quorum
     return found

@@ -8,13 +8,15 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import msgspec
+
 from retinue.errors import SettingsError
 from retinue.lab.histories.diagnosis import counted
 from retinue.lab.reports.figures import Panel, PlotSeries, mark_simulated, plot
-from retinue.lab.reports.folder import COMPLETE, RunRecord
-from retinue.lab.reports.page import REPORT, format_value, shown_settings, write_page
+from retinue.lab.reports.folder import COMPLETE, REPORT, RunRecord
+from retinue.lab.reports.page import format_value, shown_settings, write_page
 from retinue.lab.reports.phrases import listed, rounded
-from retinue.lab.reports.text import SIMULATED
+from retinue.lab.reports.text import SIMULATED, fitting_columns
 from retinue.lab.results import NO, Analysis, Plot, ResultTable, TableCell, name_and_unit, table
 
 PLOT = "comparison"
@@ -75,6 +77,8 @@ class Compared(NamedTuple):
         summary = self.record.summary
         if summary.violations:
             return f"{self.label} violated a guarantee"
+        if summary.undecided:
+            return f"{self.label} is undecided"
         if self.record.state != COMPLETE:
             return f"{self.label} is not complete"
         if any(verdict.answer == NO for name, verdict in summary.verdicts.items() if name in FAILURES):
@@ -134,7 +138,14 @@ def _side_by_side(title: str, a: Compared, b: Compared, columns: Sequence[str]) 
             row |= {f"{name} {run.label}{unit}": cell for run, cell in ((a, one), (b, other))}
             row[f"{name} B/A (%)"] = 100 * other / one if one and other is not None else None
         rows.append(row)
-    return table(title, rows, keys=first.keys)
+    made = table(title, rows, keys=first.keys)
+    return msgspec.structs.replace(made, printed=_whole_figures(made))
+
+
+def _whole_figures(made: ResultTable) -> int:
+    """How many columns of a side-by-side table fit in a terminal without parting a figure of A from that of B."""
+    ends = [count for count, column in enumerate(made.columns, 1) if not name_and_unit(column)[0].endswith(" A")]
+    return max(count for count in ends if count <= max(fitting_columns(made), made.keys))
 
 
 def _differing_columns(a: Compared, b: Compared) -> list[str]:

@@ -5,14 +5,13 @@ import shlex
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
+from retinue.lab.options import FOUND_FIELDS
 from retinue.lab.reports.figures import mark_simulated, png
-from retinue.lab.reports.folder import COMPLETE, RunRecord, write_file
+from retinue.lab.reports.folder import COMPLETE, REPORT, RunRecord, write_file
 from retinue.lab.reports.invocation import as_typed
 from retinue.lab.reports.templates import environment
 from retinue.lab.reports.text import SIMULATED, verdict_line
-from retinue.lab.results import NO, YES, Analysis, Plot, ResultTable, TableCell
-
-REPORT = "report.html"
+from retinue.lab.results import NO, UNDECIDED, YES, Analysis, Plot, ResultTable, TableCell
 
 
 def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None:
@@ -27,6 +26,7 @@ def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None
         alerts.append(("partial", f"Not complete: {record.note}"))
     alerts += [("partial", f"Not applied: {option}, because {why}.") for option, why in record.not_applied.items()]
     alerts += [(NO, f"Violation: {violation}") for violation in summary.violations]
+    alerts += [(UNDECIDED, f"Undecided: {part}") for part in summary.undecided]
     alerts += [
         (verdict.answer, verdict_line(name, verdict))
         for name, verdict in summary.verdicts.items()
@@ -36,6 +36,8 @@ def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None
         [name.replace("_", " "), verdict.answer, verdict.why] for name, verdict in summary.verdicts.items()
     ]
     where: dict[str, object] = {"target": record.target, "begun": record.begun, "ended": record.ended, **record.host}
+    if "slowdown" in record.settings:
+        where["slowdown by waiting for a core (1: none)"] = record.settings["slowdown"]
     write_page(
         folder,
         plots,
@@ -71,7 +73,7 @@ def shown_settings(record: RunRecord) -> dict[str, object]:
     return {
         name: "unknown" if name in unknown else "default" if name in defaults else value
         for name, value in record.settings.items()
-        if name not in ("other_server", "delay_known", "delay_stated")
+        if name not in FOUND_FIELDS
     }
 
 

@@ -2,6 +2,7 @@
 
 import textwrap
 from collections.abc import Sequence
+from itertools import accumulate
 
 from retinue.lab.results import NO, YES, ResultTable, RunSummary, TableCell, Verdict, name_and_unit
 from retinue.plumbing.escaping import escape_controls
@@ -33,7 +34,7 @@ def _decimals(cells: Sequence[TableCell]) -> int:
     numbers = [abs(cell) for cell in measured if isinstance(cell, float)]
     if all(number.is_integer() for number in numbers):
         return 0
-    return 0 if max(numbers) >= 100 else 1 if max(numbers) >= 1 else 3
+    return 0 if max(numbers) >= 100 else 1 if max(numbers) > 1 else 3
 
 
 def _format_cell(cell: TableCell, decimals: int) -> str:
@@ -58,20 +59,27 @@ def numeric(table: ResultTable) -> list[bool]:
 
 def lines_of(table: ResultTable, width: int | None = None) -> list[str]:
     """Format a table as aligned lines, title first. With a `width`, only the `printed` columns that fit."""
-    columns, lines = [], [""] * (len(table.rows) + 1)
-    chosen = table.columns if width is None else table.columns[: table.printed]
-    for name, right, cells in zip(chosen, numeric(table), zip(*format_cells(table), strict=True), strict=False):
+    columns = _padded_columns(table)
+    if width is not None:
+        columns = columns[: fitting_columns(table, width)][: table.printed]
+    lines = ["".join(column[line] for column in columns).rstrip() for line in range(len(table.rows) + 1)]
+    return [*_title_lines(escape_controls(table.title), width), *lines]
+
+
+def fitting_columns(table: ResultTable, width: int = WIDTH) -> int:
+    """How many of a table's first columns fit into lines of this width."""
+    return sum(end <= width for end in accumulate(len(column[0]) for column in _padded_columns(table)))
+
+
+def _padded_columns(table: ResultTable) -> list[list[str]]:
+    """The heading and the cells of each column, indented and padded to one length."""
+    columns = []
+    for name, right, cells in zip(table.columns, numeric(table), zip(*format_cells(table), strict=True), strict=False):
         heading, unit = name_and_unit(name) if right else (name, "")
-        columns.append(
-            [escape_controls(heading), *(f"{cell} {unit}" if unit and cell != "-" else cell for cell in cells)]
-        )
-        longest = max(map(len, columns[-1]))
-        padded = [cell.rjust(longest) if right else cell.ljust(longest) for cell in columns[-1]]
-        longer = [f"{line}  {cell}" for line, cell in zip(lines, padded, strict=True)]
-        if width is not None and len(longer[0]) > width:
-            break
-        lines = longer
-    return [*_title_lines(escape_controls(table.title), width), *(line.rstrip() for line in lines)]
+        texts = [escape_controls(heading), *(f"{cell} {unit}" if unit and cell != "-" else cell for cell in cells)]
+        longest = max(map(len, texts))
+        columns.append([f"  {text.rjust(longest) if right else text.ljust(longest)}" for text in texts])
+    return columns
 
 
 def _title_lines(title: str, width: int | None) -> list[str]:
@@ -91,7 +99,9 @@ def brief(summary: RunSummary, last: Sequence[str], note: str = "") -> list[str]
     verdicts = sorted(summary.verdicts.items(), key=lambda named: named[1].answer != NO)
     messages = [f"Not complete: {note}"] if note else []
     messages += [f"Violation: {message}" for message in summary.violations]
+    messages += [f"Undecided: {part}" for part in summary.undecided]
     messages += [verdict_line(name, verdict) for name, verdict in verdicts if verdict.answer != YES]
+    messages += summary.omissions
     first = summary.key_table or next(iter(summary.tables), None)
     above = [*textwrap.wrap(summary.workload, WIDTH), *(lines_of(first, WIDTH) if first else [])]
     repeated = any(summary.conclusion in message for message in messages)

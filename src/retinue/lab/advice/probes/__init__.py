@@ -31,8 +31,8 @@ NEVER_MS = math.inf
 """The latency of a probe that timed out."""
 
 
-LIGHT_LOAD = "For light load: clients that write at the same time wait longer."
-LIGHT_LOAD_AND_PROMOTION = 'For light load. "Survives" holds if the most advanced replica is promoted.'
+LIGHT_LOAD = "These times hold for a light load: clients that write together wait longer."
+LIGHT_LOAD_AND_PROMOTION = f'{LIGHT_LOAD} "Survives" holds if the most advanced replica is promoted.'
 """The note for a cluster that does not itself promote the most advanced replica."""
 
 

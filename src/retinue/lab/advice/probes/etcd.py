@@ -30,7 +30,7 @@ USUAL_MEMBERS = (3, 5, 7)
 
 KEY_PREFIX = "retinue-lab-advice-"
 
-NOTE = "For light load. Other members, or another leader, have other distances. Keep the number of members odd."
+NOTE = "These times hold for a light load, and for these members and this leader. Keep the number of members odd."
 
 
 def present_certificate() -> None:

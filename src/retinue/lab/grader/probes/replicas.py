@@ -9,6 +9,7 @@ from retinue.lab.grader.probes import defects, recipes
 from retinue.lab.grader.probes.delays import SingleWrites
 from retinue.lab.grader.probes.findings import CURE_LOST_SENDS, RUN_AGAIN, Grid, ProbeOutcome, Tone
 from retinue.lab.grader.probes.subject import WRITE_TIMEOUT_MS, Put, Subject
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.histories.replicas import Difference, Settled
 from retinue.lab.observed import Observed
 from retinue.lab.replication import CONCURRENCY, FEWEST_KEYS, KeyKind, ReplicationProbe, copies
@@ -167,7 +168,10 @@ async def _judge_single_losses(subject: Subject, writes: SingleWrites, quiet_ms:
         rows: dict[str, list[tuple[str, Tone]]] = {
             node: [("none", "bad") if has is False else ("A", "good") for has in row] for node, row in held.items()
         }
-        picture = Grid("Keys that were written once.", [f"key {n}" for n in range(1, len(lossy) + 1)], rows)
+        caption = "Keys that were written once."
+        if others := len(writes.writes) - len(lossy):
+            caption += f" Not shown: {counted(others, 'key')} of which no copy is known to be lost."
+        picture = Grid(caption, [f"key {n}" for n in range(1, len(lossy) + 1)], rows)
         subject.found(defects.LOST_SENDS, evidence, picture, recipes.LOST_SENDS)
     elif short:
         subject.doubt(defects.LOST_SENDS, f"{short} of {len(writes.writes)} single writes lack a copy", _TIMEOUTS)
@@ -293,6 +297,8 @@ def _judge_resurrection(subject: Subject, probe: ReplicationProbe, settled: Sett
 
 def _grid(settled: Settled, keys: Sequence[str], caption: str) -> Grid:
     """The values of these keys on each node, as letters."""
+    if len(keys) > SHOWN_KEYS:
+        caption += f" These are the last {SHOWN_KEYS} of {len(keys)} keys."
     keys, leading = keys[-SHOWN_KEYS:], settled.dumps[settled.leader]
     values = {key: [*dict.fromkeys(dump[key] for dump in settled.dumps.values() if key in dump)] for key in keys}
     rows = {}
