@@ -66,6 +66,18 @@ def test_the_printed_report_of_perf_is_whole_and_has_nine_points(tmp_path, open_
     page = printed(open_page, tmp_path / "report.html")
     assert set(summary.tables[0].columns) <= set(page.locator("th:visible").all_inner_texts())
     expect(page.locator("img:visible")).to_have_count(4)
+    table, replicas = page.get_by_text("Write latency by write quorum, in ms"), page.locator("h2").nth(1)
+    assert table.bounding_box()["y"] < replicas.bounding_box()["y"], "the latencies stand with their analysis"
+
+
+def test_a_phone_shows_the_names_in_a_grid_on_one_line(tmp_path, open_page):
+    grid = Grid("Keys.", [f"key {number}" for number in range(1, 13)], {"follower1": [("none", "bad")] * 12})
+    findings = [ProbeResult("lost sends", ProbeOutcome.FOUND, "it lost them", grid, ["curl"])]
+    file = check_page.write_report(tmp_path, [Checked(name="ann", findings=findings)])
+    page = open_page(file.as_uri(), width=340, height=844).page
+    heights = page.locator(".grid tr").evaluate_all("rows => rows.map((row) => row.offsetHeight)")
+    assert max(heights) < 1.2 * min(heights)
+    assert page.evaluate("document.documentElement.scrollWidth") <= 340
 
 
 @pytest.mark.parametrize("projects", [1, 3])

@@ -155,8 +155,8 @@ class RunSummary(msgspec.Struct, frozen=True, kw_only=True):
     """Violated guarantees, one sentence each. Any violation gives exit code 7."""
     undecided: list[str] = []
     """Each part of the run that a failure of the lab left undecided, with the reason. It gives exit code 8."""
-    omissions: list[str] = []
-    """What an analysis had to leave out, why, and what to do. The analysis says so too."""
+    remarks: list[str] = []
+    """The sentences of the analyses that the command prints too: what the lab left out or may have distorted."""
     key_figures: dict[str, float | None] = {}
     """The run's main numbers under stable names, for scripts. See `experiments/key_figures.py`."""
 

@@ -77,6 +77,7 @@ def test_a_slow_action_takes_effect_and_shortens_no_fault():
     assert heal.at_ms - cut.at_ms == pytest.approx(5000 + 300)
     assert (answers(summary), summary.exit_code) == ({YES}, EXIT_DONE)
     assert "The lab needed 5,000 ms for “cut off follower5”" in summary.analyses[1].text
+    assert "The lab needed 5,000 ms" in " ".join(brief(summary, []))
 
 
 @pytest.mark.parametrize(
@@ -96,6 +97,11 @@ def test_a_failed_fault_or_repair_leaves_the_schedule_undecided(schedule, action
     [failed] = [made for made in summary.tables if made.title == "Actions that failed"]
     assert failed.rows[0][-1].endswith("did not respond.")
     assert run.samples[0].longest_outage_ms < 5000, "the lab does not wait for a recovery that it has prevented"
+
+
+def test_an_outage_that_never_ends_has_no_recovery_time():
+    run, _ = measured(Unreliable(failing={Action.START}), schedule="quorum-lost")
+    assert {record.writes_again_ms for record in run.samples[0].deeds} == {None}
 
 
 def test_a_refused_promotion_leaves_nothing_undecided():

@@ -229,7 +229,9 @@ class Faults(Experiment[FaultsSettings, TrialResult]):
                     name = f"history-{trial.name.replace(' ', '-')}.jsonl"
                     run.attachments.append(Attachment(name, encode_history(trial.observed.history)))
             if trial.excuse and (left := total - number - 1):
-                run.why_stopped = f"The lab left out {counted(left, 'schedule')}, because the cluster was not whole."
+                run.why_stopped = (
+                    f"The lab left out {counted(left, 'schedule')}, because the cluster had not recovered."
+                )
                 return
 
     def report(self, settings: FaultsSettings, samples: Sequence[TrialResult]) -> Report:
@@ -312,7 +314,7 @@ class _Trial(ABC):
                 for record in self.records
                 if record.action not in REPAIRS and outage_begun_ms <= record.at_ms + begun_ms < outage_ended_ms
             ]
-            if repairs:
+            if repairs and outage_ended_ms < ended_ms:  # No write has ended an outage that lasts to the end.
                 repairs[-1].writes_again_ms = outage_ended_ms - begun_ms - repairs[-1].at_ms
         failures = Counter(
             (attempt.outcome.value, _VERSION.sub("N", attempt.detail))

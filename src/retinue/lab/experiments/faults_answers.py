@@ -62,21 +62,20 @@ def explain_availability(results: Sequence[TrialResult], outage_ms: float) -> It
         yield f"The longest outage lasted {longest_ms:,.0f} ms, and {available}."
     else:
         yield f"There was no outage, and {available}."
-    yield from _own_share(results)
+    if any(result.doubt for result in results):
+        yield "These figures include an undecided schedule, whose outages may be the lab's own doing."
+    yield from slow_actions(results)
     yield f"An outage is a time without a commit of at least {outage_ms:g} ms and twice the median latency."
     yield "Availability is the share of attempts that committed in a bar of the plot, averaged over the bars."
     if any(result.attempts("waiting") for result in results):
         yield "An unusually slow attempt counts against it in each bar through which it waits."
 
 
-def _own_share(results: Sequence[TrialResult]) -> Iterator[str]:
-    """The sentences on what the lab itself may have added to the outages."""
-    if any(result.doubt for result in results):
-        yield "These figures include an undecided schedule, whose outages may be the lab's own doing."
+def slow_actions(results: Sequence[TrialResult]) -> list[str]:
+    """The sentence on the slowest fault or repair, if it may have added much to an outage."""
     actions = [record for result in results for record in result.deeds if record.action is not Action.PROMOTE]
     slowest = max(actions, key=lambda record: record.took_ms, default=None)
-    if slowest and slowest.took_ms >= SLOW_ACTION_MS:
-        yield (
-            f"The lab needed {slowest.took_ms:,.0f} ms for “{slowest.label}”, which prolonged any fault at that "
-            "time: on an idle machine, outages may be shorter."
-        )
+    if slowest is None or slowest.took_ms < SLOW_ACTION_MS:
+        return []
+    needed = f"The lab needed {slowest.took_ms:,.0f} ms for “{slowest.label}”"
+    return [f"{needed}, which prolonged any fault at that time: with more idle cores, outages may be shorter."]

@@ -11,7 +11,7 @@ from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
 from retinue.cluster.local.faults import Action
-from retinue.lab.experiments.faults_answers import explain_availability, explain_losses
+from retinue.lab.experiments.faults_answers import explain_availability, explain_losses, slow_actions
 from retinue.lab.histories.diagnosis import Facts, NamedDefect, counted, diagnose
 from retinue.lab.histories.replicas import NodeFacts, summed
 from retinue.lab.reports.figures import COLOURS, INK, LEGEND_STYLE, PANEL_INCHES, QUIET, new_axes, new_figure, title
@@ -237,6 +237,7 @@ def summarize(results: Sequence[TrialResult]) -> RunSummary:
         verdicts=verdicts,
         violations=violations,
         undecided=[f"{result.schedule}: {result.doubt}" for result in results if result.doubt],
+        remarks=slow_actions(results),
     )
 
 
@@ -382,7 +383,7 @@ def _verdicts(results: Sequence[TrialResult], violated: bool) -> dict[str, Verdi
     unread = f" The leader could not be read after {counted(silent, 'schedule')}." if silent else ""
     unstopped = " No node was stopped." if results[0].schedule == NO_FAULTS else ""
     doubted = sum(bool(result.doubt) for result in results if result.ending)
-    failed = f" The lab's own failure leaves {counted(doubted, 'schedule')} undecided." if doubted else ""
+    failed = f" A failed action or a busy machine leaves {counted(doubted, 'schedule')} undecided." if doubted else ""
     checked = [result.committed for result in results if result.lost is not None]
     losses = f"{lost:,} lost" if checked else "none checked for loss"
     if 0 < len(checked) < len(results):

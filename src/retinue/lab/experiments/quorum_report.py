@@ -109,7 +109,7 @@ def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Se
         conclusion=_conclusion(settings, rows, verdicts["replicas_equal"]),
         verdicts=verdicts,
         violations=_violations(rows),
-        omissions=race_omissions(race),
+        remarks=race_omissions(race),
     )
 
 

@@ -101,7 +101,7 @@ def brief(summary: RunSummary, last: Sequence[str], note: str = "") -> list[str]
     messages += [f"Violation: {message}" for message in summary.violations]
     messages += [f"Undecided: {part}" for part in summary.undecided]
     messages += [verdict_line(name, verdict) for name, verdict in verdicts if verdict.answer != YES]
-    messages += summary.omissions
+    messages += summary.remarks
     first = summary.key_table or next(iter(summary.tables), None)
     above = [*textwrap.wrap(summary.workload, WIDTH), *(lines_of(first, WIDTH) if first else [])]
     repeated = any(summary.conclusion in message for message in messages)
