@@ -41,6 +41,13 @@ def test_the_page_opens_with_the_answer_and_shows_the_settings(tmp_path: Path) -
     assert "<details open><summary>How to change it" in html
 
 
+def test_the_reason_for_a_quorum_follows_the_answer(tmp_path: Path) -> None:
+    advice = advice_from(msgspec.structs.replace(PROBED, settings=[*PROBED.settings] * 2))
+    html = write_report(tmp_path, advice).read_text()
+    assert f"<p>{advice.reason}" in html
+    assert "all the lines to copy.</p>" in html
+
+
 def test_the_plot_labels_each_quorum_with_its_fault_tolerance_and_latency() -> None:
     plot = plot_of(advice_from(msgspec.structs.replace(PROBED, write_quorum=0)))
     assert [text.get_text() for text in plot.figure.axes[0].texts] == [

@@ -62,6 +62,11 @@ def means(label: str, *means_ms: float | None, **changes: Any) -> comparison.Com
     return run(label, [{"quorum": k, "mean (ms)": ms} for k, ms in enumerate(means_ms, 1)], **changes)
 
 
+def test_a_comparison_names_a_busy_machine() -> None:
+    busy = means("B", 400.0, settings=msgspec.to_builtins(QuorumSettings(slowdown=12)))
+    assert comparison.conclusion(means("A", 100.0), busy).endswith(", but the machine was busy in B.")
+
+
 @pytest.mark.parametrize(
     ("means_ms", "conclusion"),
     [

@@ -6,7 +6,6 @@ They leave no data and change no setting.
 
 import importlib
 import math
-import textwrap
 from collections.abc import Iterable, Sequence
 from urllib.parse import SplitResult
 
@@ -15,7 +14,7 @@ import msgspec
 from retinue.errors import SettingsError
 from retinue.lab.advice.probes import TIMEOUT_MS, Choice, Probed
 from retinue.lab.histories.diagnosis import counted
-from retinue.lab.reports.text import WIDTH, lines_of
+from retinue.lab.reports.text import lines_of
 from retinue.lab.results import ResultTable, table
 from retinue.lab.urls import database_url, refusal
 
@@ -258,7 +257,7 @@ def summary_of(advice: Advice) -> list[str]:
     """The lines that `retinue lab advice` prints."""
     width = max((len(setting.purpose) for setting in advice.settings), default=0)
     settings = [f"{setting.purpose.ljust(width)}  {setting.line}" for setting in advice.settings]
-    return [*lines_of(table_of(advice)), *advice.cautions, *settings, *textwrap.wrap(advice.note, WIDTH)]
+    return [*lines_of(table_of(advice)), *advice.cautions, *settings, advice.note]
 
 
 def last_to_ack(advice: Advice, row: QuorumAdvice) -> str | None:

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from retinue.errors import SettingsError
+from retinue.lab.contention import why_busy
 from retinue.lab.histories.diagnosis import counted
 from retinue.lab.reports.figures import Panel, PlotSeries, mark_simulated, plot
 from retinue.lab.reports.folder import COMPLETE, REPORT, RunRecord
@@ -83,6 +84,8 @@ class Compared(NamedTuple):
             return f"{self.label} is not complete"
         if any(verdict.answer == NO for name, verdict in summary.verdicts.items() if name in FAILURES):
             return f"requests failed in {self.label}"
+        if why_busy(self.record.settings.get("slowdown", 1)):
+            return f"the machine was busy in {self.label}"
         return ""
 
 

@@ -32,7 +32,7 @@ NEVER_MS = math.inf
 
 
 LIGHT_LOAD = "These times hold for a light load: clients that write together wait longer."
-LIGHT_LOAD_AND_PROMOTION = f'{LIGHT_LOAD} "Survives" holds if the most advanced replica is promoted.'
+LIGHT_LOAD_AND_PROMOTION = "The figures assume light load, and that the most advanced replica is promoted."
 """The note for a cluster that does not itself promote the most advanced replica."""
 
 
