@@ -13,6 +13,7 @@ from retinue.lab.experiments.legacy import comparable
 from retinue.lab.experiments.quorum import QuorumSettings
 from retinue.lab.reports import comparison
 from retinue.lab.reports.folder import read_record
+from retinue.lab.reports.text import WIDTH, lines_of
 from retinue.lab.results import NO, RunSummary, Verdict
 from tests.lab.reports.test_reports import record
 from tests.lab.simulating import drawn
@@ -37,6 +38,13 @@ def test_two_runs_are_compared_row_by_row() -> None:
     assert [made_plot.name for made_plot in comparison.draw_comparison(a, b)] == ["comparison"]
 
 
+@pytest.mark.parametrize("length", range(5, 40, 5))
+def test_the_terminal_shows_no_figure_of_a_without_that_of_b(length: int) -> None:
+    a, b = (run(label, [{"quorum": 1, "mean (ms)": ms, "x" * length: ms}]) for label, ms in (("A", 1.0), ("B", 2.0)))
+    heading = lines_of(comparison.compare(a, b)[0], WIDTH)[1]
+    assert heading.endswith((" B", " B/A"))
+
+
 def test_rows_with_non_numeric_keys_are_compared_without_a_plot() -> None:
     a, b = (run(label, [{"schedule": "leader-killed", "outage (ms)": ms}]) for label, ms in (("A", 10.0), ("B", 20.0)))
     assert comparison.compare(a, b)[0].rows == [["leader-killed", 10, 20, 200]]
@@ -52,6 +60,11 @@ def test_runs_of_different_experiments_are_not_compared() -> None:
 
 def means(label: str, *means_ms: float | None, **changes: Any) -> comparison.Compared:
     return run(label, [{"quorum": k, "mean (ms)": ms} for k, ms in enumerate(means_ms, 1)], **changes)
+
+
+def test_a_comparison_names_a_busy_machine() -> None:
+    busy = means("B", 400.0, settings=msgspec.to_builtins(QuorumSettings(slowdown=12)))
+    assert comparison.conclusion(means("A", 100.0), busy).endswith(", but the machine was busy in B.")
 
 
 @pytest.mark.parametrize(
