@@ -46,15 +46,17 @@ def picture_agrees(reader, facts):
             assert state == (word or "running")
         elif not word:
             assert state == {0: "same picture", 1: "1 key old"}.get(count, f"{count} keys old")
-        elif count is None:
-            assert state.partition(",")[0] == word
         else:
             assert state in (word, f"{word}, \N{LESS-THAN OR EQUAL TO}{count} old")
     expected = "Nobody leads" if facts.leader is None else "Each write waits" if facts.takes_writes else "is refused"
     assert expected in reader.text
 
 
-def cards_agree(reader, facts):
+def cards_agree(reader, schedule, facts):
+    key = reader.page.locator("#value-key").inner_text()
+    readable = [name for name, state in facts.states.items() if state in ("up", "cut")]
+    values = [schedule.values(name).get(key, "no value") if name in readable else "unknown" for name in facts.states]
+    assert reader.page.locator("#replicas .value").all_inner_texts() == values
     expected = [[WORDS[state], name == facts.leader] for name, state in facts.states.items()]
     assert reader.page.evaluate(CARDS) == expected
     led_by = f"led by: {facts.leader}" if facts.leader else "led by: nobody"
@@ -79,8 +81,9 @@ def test_free_play_and_its_data_agree_with_the_nodes(browser, seed):
         practice = stack.enter_context(begun(player, server, "Free play"))
         player.reads("Each write waits")
         practice("PUT", "/load", {"writes_per_second": 0}).checked()
-        data = stack.enter_context(slowly_reading(browser, f"{address}#data"))
-        Schedule(practice, seed).play(STEPS, partial(picture_agrees, player), partial(cards_agree, data))
+        schedule = Schedule(practice, seed)
+        data = stack.enter_context(slowly_reading(browser, f"{address}#data&key={schedule.next_key}"))
+        schedule.play(STEPS, partial(picture_agrees, player), partial(cards_agree, data, schedule))
 
 
 @pytest.fixture
@@ -94,9 +97,21 @@ def own(tmp_path):
 @pytest.mark.slow(unless=["3"])
 @pytest.mark.parametrize("seed", range(1, 9))
 def test_your_cluster_and_your_data_agree_with_the_nodes(browser, own, seed):
-    address = own.record.address
-    with slowly_reading(browser, f"{address}#cluster") as picture, slowly_reading(browser, f"{address}#data") as data:
-        Schedule(own, seed).play(STEPS, partial(picture_agrees, picture), partial(cards_agree, data))
+    address, schedule = own.record.address, Schedule(own, seed)
+    with (
+        slowly_reading(browser, f"{address}#cluster") as picture,
+        slowly_reading(browser, f"{address}#data&key={schedule.next_key}") as data,
+    ):
+        schedule.play(STEPS, partial(picture_agrees, picture), partial(cards_agree, data, schedule))
+
+
+def test_a_cluster_that_has_never_responded_gets_no_picture(browser):
+    with (
+        dashboard("--url", f"127.0.0.1:{free_ports(1)[0]}") as (port, token),
+        slowly_reading(browser, f"http://127.0.0.1:{port}/#token={token}#cluster") as reader,
+    ):
+        expect(reader.page.locator("#cluster-summary")).to_contain_text("Cannot connect to")
+        expect(reader.page.locator("#story")).to_be_hidden()
 
 
 def test_a_leaders_own_page_is_out_of_date_while_the_leader_hangs_and_once_it_is_dead(browser, tmp_path):

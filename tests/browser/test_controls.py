@@ -27,6 +27,7 @@ def test_the_reason_for_a_refusal_is_in_view(player, screen):
     page.keyboard.press("3")
     expect(page.locator("#toast")).to_contain_text("needs 5 followers")
     expect(page.locator("#toast")).to_be_in_viewport(ratio=1)
+    expect(page.locator("#toast")).to_have_css("opacity", "1")
 
 
 def test_a_locked_control_says_why(files, open_page):
@@ -35,7 +36,7 @@ def test_a_locked_control_says_why(files, open_page):
     reader.reads("Then the room burns")
     expect(reader.page.locator("#delay-says")).to_have_text("800 to 1000 ms (follower 1: 5 to 20 ms).")
     reader.page.keyboard.press("w")
-    expect(reader.page.locator("#toast")).to_contain_text("The story sets the rules")
+    expect(reader.page.locator("#toast")).to_contain_text("A story sets its own rules")
 
 
 def test_a_control_makes_a_paused_page_go_live(player):

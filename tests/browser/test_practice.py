@@ -106,6 +106,14 @@ def test_a_reload_goes_on_with_free_play(own, browser):
         expect(reader.page.get_by_role("button", name="start follower 2")).to_be_visible()
 
 
+def test_a_change_that_waits_for_a_follower_says_so(own, browser):
+    with reading(browser, own.record.address) as reader, begun(reader, own, "Free play") as practice:
+        reader.reads("Each write waits")
+        practice("PATCH", "/config", {"links": {"follower5": {"min_ms": 50_000, "max_ms": 50_000}}}).checked()
+        reader.page.keyboard.press("5")
+        expect(reader.page.locator("#toast.on")).to_contain_text("needs enough followers")
+
+
 def kill_first(practice, route):
     practice.action("follower1", "kill")
     route.continue_()

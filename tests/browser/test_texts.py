@@ -49,6 +49,11 @@ NUMBER_IS_LAST = r"""(place) => {
 }"""
 
 
+def test_the_beginning_of_a_key_in_quotes_is_a_prefix(scripts):
+    prefixes = """async (typed) => typed.map((await import("./keys.js")).prefixOf)"""
+    assert scripts.evaluate(prefixes, ['""q', '" pad', '"a', '"a "', "a"]) == ['"q', " pad", "a", "a ", "a"]
+
+
 def test_any_key_is_found_by_the_text_that_shows_it_and_by_its_address(scripts):
     @settings(max_examples=20, deadline=None)
     @given(st.lists(KEYS, min_size=9, max_size=9))  # Chromium allows 200 changes of the address in ten seconds.

@@ -191,7 +191,7 @@ def test_without_a_leader_the_page_knows_deletions_and_writes_that_were_never_sa
     watched.nodes.nodes[1].kill()
     with closing(browser.new_page()) as page:
         page.goto(f"{watched.url}/#data&key=color")
-        expect(page.locator("#data-text")).to_have_text("color is deleted on 1 of 3 nodes.")
+        expect(page.locator("#data-text")).to_have_text("color is deleted on at least 1 of 3 nodes.")
         expect(page.locator("#replicas .old")).to_contain_text(re.compile("blue.*old.*still claims to lead"))
         expect(page.get_by_role("img", name="leader")).to_have_count(0)
         expect(page.locator("#value-facts")).to_contain_text("Not the newest value. On leader")
@@ -209,7 +209,7 @@ def test_the_dashboard_doubts_a_value_if_all_holders_of_a_later_one_may_be_down(
         watched.nodes.nodes[number].kill()
     with closing(browser.new_page()) as page:
         page.goto(f"{watched.url}/#data&key=color")
-        expect(page.locator("#data-text")).to_have_text("color is blue on 1 of 3 nodes, and that may be old.")
+        expect(page.locator("#data-text")).to_have_text("color is blue on at least 1 of 3 nodes, and that may be old.")
         expect(page.locator("#key-source")).to_contain_text("may lack the newest writes")
 
 

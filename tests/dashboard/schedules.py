@@ -20,7 +20,7 @@ FAULTS = {"kill": "down", "pause": "paused", "cut": "cut"}
 
 
 class Facts(NamedTuple):
-    """What a view must show. `old` has the number of keys that differ from the leader's, for each readable follower."""
+    """What a view must show. `old` has the number of keys that differ from the leader's, for each follower."""
 
     leader: str | None
     states: dict[str, str]
@@ -36,14 +36,21 @@ class Schedule:
         self.live = live
         self.random = random.Random(seed)
         self.steps = []
-        self.last_key = KEYS[0]
         with live.watching() as page:
             self.urls = {member["name"]: member["url"] for member in next(iter(page))["members"]}
         self.faults = {}
+        self._last_values = {}
+        """The data of each node just before it was killed or paused."""
         self._unwritten = self.random.sample(KEYS, len(KEYS))
+
+    @property
+    def next_key(self):
+        return self._unwritten[-1]
 
     def do(self, name, action):
         self.steps.append(f"{action} {name}")
+        if action in ("kill", "pause"):
+            self._last_values[name] = self.values(name)
         path = f"{self.live.path}/nodes/{name}/{action}"
         address = f"127.0.0.1:{self.live.record.port}"
         call(address, "POST", path, token=self.live.record.token, timeout_s=PRACTICE_START_S).checked()
@@ -71,14 +78,14 @@ class Schedule:
         """Give some keys another value if the cluster takes writes. No key is written twice."""
         facts = self.facts()
         for _ in range(self.random.randint(1, 3) if facts.takes_writes else 0):
-            key = self.last_key = self._unwritten.pop()
-            value = 3 if self._values(facts.leader).get(key) != "3" else 1
+            key = self._unwritten.pop()
+            value = 3 if self.values(facts.leader).get(key) != "3" else 1
             self.steps.append(f"write {key}: {self.live('PUT', f'/kv/{key}', {'value': value}).status}")
 
     def _read(self, name, path):
         return call(self.urls[name], "GET", path, timeout_s=WAIT_TIMEOUT_S).checked().json_object
 
-    def _values(self, name):
+    def values(self, name):
         return {item["key"]: item["value"] for item in self._read(name, "/previews?limit=200")["items"]}
 
     def facts(self):
@@ -91,8 +98,8 @@ class Schedule:
         )
         if leader is None:
             return Facts(None, states, None, False, {})
-        values = self._values(leader)
-        old = {name: len(values.items() - self._values(name).items()) for name in running if name != leader}
+        values = self._last_values | {name: self.values(name) for name in running}
+        old = {name: len(values[leader].items() - values[name].items()) for name in self.urls if name != leader}
         return Facts(leader, states, statuses[leader]["write_quorum"], statuses[leader]["writable"], old)
 
     def settle(self):

@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 from retinue.dashboard.newest import leader_of
+from retinue.plumbing.ports import free_ports
 from tests.dashboard.schedules import Schedule
 from tests.dashboard.test_process import dashboard
 from tests.dashboard.watching import Watching, states
@@ -27,9 +28,7 @@ def events_agree(live, facts):
     assert tick["trouble"] == (None if facts.takes_writes else "too_few_followers")
     assert tick["config"]["write_quorum"] == facts.write_quorum
     old = {name: lacking(bits) for name, bits in tick["holds"].items()}
-    assert {name: old[name] for name in old if name in facts.old} == {
-        name: facts.old[name] for name in facts.old if name in old
-    }
+    assert old.items() <= facts.old.items()
     assert {node["name"] for node in tick["nodes"] if node["counts"]} <= old.keys()
 
 
@@ -53,8 +52,11 @@ def test_the_routes_agree_with_the_nodes_under_random_faults(practice, seed):
 
 def test_a_leader_that_returns_to_too_few_nodes_does_not_lead(practice):
     schedule = Schedule(practice, 0)
-    for step in "follower5 pause", "follower4 pause", "follower3 cut", "leader kill", "leader start":
-        schedule.do(*step.split())
+    for name, action in ("follower5", "pause"), ("follower4", "pause"), ("follower3", "cut"):
+        schedule.do(name, action)
+    leader = schedule.settle().leader or "leader"
+    for action in "kill", "start":
+        schedule.do(leader, action)
     assert schedule.check(*views_of(practice)).leader is None
 
 
@@ -65,7 +67,7 @@ def test_a_deposed_leader_is_not_shown_again_when_its_successor_dies(practice):
     with practice.watching() as page:
         tick = page.until(lambda tick: tick["leader"] not in ("leader", None) and tick["trouble"] is None)
     assert tick["holds"].keys().isdisjoint({"leader", "follower5"}), "the new leader has not seen their data"
-    schedule.do(tick["leader"], "kill")
+    schedule.do(schedule.settle().leader, "kill")
     assert schedule.check(*views_of(practice)).leader is None
 
 
@@ -73,6 +75,13 @@ def test_a_dashboard_without_the_leaders_address_names_it_and_shows_no_picture(l
     with dashboard("--url", live.cluster.url("follower1")) as (port, token), closing(Watching(port, token)) as page:
         tick = page.until(lambda tick: tick["leader"] == "leader")
     assert (tick["trouble"], tick.get("keys")) == ("no_events", None)
+    assert states(tick) == dict.fromkeys(live.cluster.names, "unknown") | {"follower1": "up"}
+
+
+def test_an_address_without_a_node_is_not_taken_for_a_member(live):
+    urls = [f"127.0.0.1:{free_ports(1)[0]}", *map(live.cluster.url, reversed(live.cluster.names))]
+    with dashboard("--url", ",".join(urls)) as (port, token), closing(Watching(port, token)) as page:
+        page.until(lambda tick: "keys" in tick and states(tick) == dict.fromkeys(live.cluster.names, "up"))
 
 
 def status(node, epoch, role="follower", hears=None):

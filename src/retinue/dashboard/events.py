@@ -15,7 +15,7 @@ from retinue.client.pool import AsyncEventStream
 from retinue.client.sse import EventParser
 from retinue.dashboard.ticks import now_ms
 from retinue.errors import NotLeader, Overloaded
-from retinue.server.feed.events import Ability, HelloEvent, LiveEvent, MemberAddress, NoteEvent, TickEvent, WriteEvent
+from retinue.server.feed.events import Ability, HelloEvent, LiveEvent, NoteEvent, TickEvent, WriteEvent
 from retinue.server.feed.feed import TICK_S, VIEWERS, Viewer, encoded
 from retinue.server.http.responses import StreamResponse
 
@@ -97,7 +97,6 @@ class Events:
                 await self._writes.check(leader)
                 with suppress(NotSent, ResponseLost, TimeoutError):
                     await self._follow(leader)
-                self._greet_without_leader()
                 self._nodes.poll_soon()
             await asyncio.sleep(TICK_S)
 
@@ -115,8 +114,7 @@ class Events:
         try:
             response = await stream.send(request)
             if not response.is_stream and response.json_object.get("type") != NotLeader.problem_type():
-                self._greet_without_leader()  # It has too many viewers, or requires a token.
-                await asyncio.sleep(STREAM_TIMEOUT_S)
+                await asyncio.sleep(STREAM_TIMEOUT_S)  # The leader has too many viewers, or requires a token.
             while response.is_stream and self.watched and self._nodes.leader is leader:
                 await self._writes.check(leader)  # The first check does nothing if the leader was still recovering.
                 async with asyncio.timeout(STREAM_TIMEOUT_S):
@@ -128,12 +126,6 @@ class Events:
                         self._on_event(_decode(fields[b"data"]))
         finally:
             stream.close()
-
-    def _greet_without_leader(self) -> None:
-        """Send a hello event if no leader has sent one, because a page cannot start without it."""
-        if self._hello is None:
-            self._hello = self._hello_event()
-            self._send_hello()
 
     def _on_event(self, event: LiveEvent) -> None:
         """Handle one event from the leader."""
@@ -165,10 +157,18 @@ class Events:
             now_s, leader = asyncio.get_running_loop().time(), self._nodes.leader
             if leader is not awaited or not self.watched:
                 awaited, self._ticked_s = leader, now_s
-            is_late = self._hello is not None and now_s > self._ticked_s + STREAM_TIMEOUT_S
-            if self.watched and (leader is None or is_late) and (tick := self._ticks.generated()) is not None:
-                self._publish(tick)
+            if self.watched and (leader is None or now_s > self._ticked_s + STREAM_TIMEOUT_S):
+                self._announce_members()
+                if (tick := self._ticks.generated()) is not None:
+                    self._publish(tick)
             await asyncio.sleep(TICK_S)
+
+    def _announce_members(self) -> None:
+        """Send a hello event with the members of the dashboard's own ticks, unless the last one had them."""
+        members = self._nodes.members
+        if self._hello is None or [each.name for each in self._hello.members] != [each.name for each in members]:
+            self._hello = msgspec.structs.replace(self._hello_event(), members=members)
+            self._send_hello()
 
     def _send_hello(self) -> None:
         for viewer, authenticated in self._viewers.items():
@@ -178,7 +178,7 @@ class Events:
         """Build the hello event, which starts each stream and announces each new leader."""
         hello = self._hello
         if hello is None:
-            members = [MemberAddress(node.name, node.url) for node in self._nodes]
+            members = self._nodes.members
             may: list[Ability] = ["write", "config"] if self._nodes.are_local else []
             hello = HelloEvent(0, "cluster", members[0].url, "", members, may)
         can = [*dict.fromkeys([*hello.can, *self._can])] if authenticated else []

@@ -6,14 +6,16 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from retinue.client.exchange import NotSent, ResponseLost
+import msgspec
+
+from retinue.client.exchange import NotSent, ResponseLost, explained
 from retinue.client.pool import Pools
 from retinue.client.trust import Trust
 from retinue.cluster.local.cluster import Cluster
 from retinue.cluster.local.network import NetworkRecord
 from retinue.dashboard.newest import leader_of, newest_of
 from retinue.errors import ClusterError, RetinueError, SettingsError
-from retinue.server.feed.events import State
+from retinue.server.feed.events import MemberAddress, State
 
 POLL_S, IDLE_POLL_S = 0.5, 3.0
 """Poll interval while the page is open, and while it is not."""
@@ -34,6 +36,8 @@ class PolledNode:
     """The last response to `GET /config`; empty if the poll failed."""
     refusal: str = ""
     """The node's error message, if it refused the poll."""
+    failure: str = ""
+    """Why the node last failed to respond."""
     pid: int | None = None
     """The process id. Like `paused`, it is known only for local nodes."""
     paused: bool = False
@@ -55,10 +59,16 @@ class PolledNodes:
         self._cluster = cluster
         """The nodes' processes, if they run on this machine."""
         self._nodes = [PolledNode(name, url) for name, url in urls.items()]
+        self._reported_members: list[MemberAddress] = []
         self._follow_members()
 
     def __iter__(self) -> Iterator[PolledNode]:
         return iter(self._nodes)
+
+    @property
+    def members(self) -> list[MemberAddress]:
+        """The members of the cluster. Those of a remote cluster may be more than the polled nodes."""
+        return self._reported_members or [MemberAddress(node.name, node.url) for node in self]
 
     @property
     def leader_name(self) -> str | None:
@@ -87,8 +97,10 @@ class PolledNodes:
 
     @property
     def why_nobody_leads(self) -> str | None:
-        """The reason that a node reports for having no leader; `None` if none does."""
-        reasons = (node.refusal or node.status.get("no_leader") for node in self)
+        """The reason that a node reports for having no leader, or why no remote node responds; else `None`."""
+        reasons = [node.refusal or node.status.get("no_leader") for node in self]
+        if not self.are_local and not any(node.status for node in self):
+            reasons += [f"No node responds. {node.failure}" for node in self]
         return next((str(reason) for reason in reasons if reason), None)
 
     def state(self, node: PolledNode) -> State:
@@ -179,11 +191,14 @@ class PolledNodes:
         try:
             status = (await pool.request("GET", "/status", timeout_s=POLL_TIMEOUT_S)).checked().json_object
             config = (await pool.request("GET", "/config", timeout_s=POLL_TIMEOUT_S)).checked().json_object
-        except NotSent, ResponseLost:
+        except (NotSent, ResponseLost) as failure:
             node.status, node.config, node.refusal = {}, {}, ""
+            node.failure = explained(failure, node.url, "GET").detail
         except RetinueError as error:
             node.status, node.config, node.refusal = {}, {}, error.detail
         else:
             node.status, node.config, node.refusal, node.responded_pid = status, config, "", node.pid
             if self._cluster is None and status.get("cluster_id"):
                 node.name = str(status["node"])
+                if node is self.newest:
+                    self._reported_members = msgspec.convert(status["members"], list[MemberAddress])

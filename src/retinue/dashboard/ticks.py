@@ -79,13 +79,12 @@ class Ticks:
             self._config = msgspec.convert(newest.config, Rules)
         if self._config is None:
             return None
-        members = polled if last is None else last.nodes
         tick = TickEvent(
             t=now_ms(),
             leader=polled.leader_name,
             epoch=0 if last is None else last.epoch,
             config=self._config,
-            nodes=self._states([NodeState(member.name, "unknown", False) for member in members]),
+            nodes=self._states([NodeState(member.name, "unknown", False) for member in polled.members]),
             tally=Tally(),
             took=Latencies(0, []),
             trouble="no_leader" if polled.nobody_leads else "no_events",

@@ -19,12 +19,15 @@ import { takeToken } from "./token.js";
 import { View } from "./view.js";
 
 const $ = (id) => document.getElementById(id);
+const PATIENT_MS = 700;
+const LONGEST_WAIT_MS = 60000;
 const SILENT_MS = 4000; // a dashboard sends a tick of its own after half as long
 const still = matchMedia("(prefers-reduced-motion: reduce)");
 
 class App {
   hello = { members: [] };
   allowed = []; // what the controls may do now
+  #isRefused = false; // the page shows why the last control had no effect
   whySimulated = null; // why this page gets no practice nodes
 
   constructor() {
@@ -51,9 +54,15 @@ class App {
     if (!this.allowed.includes(ability)) return toast(this.rules.whyLocked);
     const { source } = this;
     toast("");
+    this.#isRefused = false;
     this.moment.play();
+    const waits = `Waiting for the cluster.${body?.write_quorum ? " A change of the quorum needs enough followers." : ""}`;
+    const slow = ability !== "write" && setTimeout(() => this.#isRefused || toast(waits, LONGEST_WAIT_MS), PATIENT_MS);
     const answer = await this.send(method, path, body);
-    if (hasFailed(answer) && source === this.source) toast(answer.body.detail);
+    clearTimeout(slow);
+    if (this.#isRefused) return; // later refusals follow from the first
+    this.#isRefused = hasFailed(answer) && source === this.source;
+    if (this.#isRefused || slow) toast(this.#isRefused ? answer.body.detail : "");
   }
 
   allow(abilities) {
@@ -120,6 +129,7 @@ class App {
   }
 
   #forget() {
+    $("story").classList.add("stale");
     this.history = new History();
     this.quorums.forget();
     this.latencies = new Latencies();

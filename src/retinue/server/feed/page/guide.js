@@ -37,7 +37,7 @@ export class Guide {
     this.app = app;
     this.buttons = [...STORIES.map((story) => story.title), "Free play", "Your cluster"].map((title, i) => {
       const button = element("button", { type: "button", hidden: i === OWN }, title);
-      button.addEventListener("click", () => (app.data.isOpen && i === this.#running ? this.#return() : this.begin(i)));
+      button.addEventListener("click", () => (app.data.isOpen && i === this.#running ? this.#return() : this.begin(i, i === FREE && !this.hasBegun && sessionStorage.freePlay)));
       if (i < STORIES.length) $("stories").append(element("li", {}, button));
       else $("data-open").before(button);
       return button;
@@ -85,6 +85,7 @@ export class Guide {
     if (turn !== this.#turn) return;
     sessionStorage.freePlay = (story === FREE && app.source.path) || "";
     if (story === OWN) {
+      this.#say(rich`*The state of your cluster is unknown.* No node has reported yet.`, []);
       this.#describes = true;
       return app.hello.members.length > 1 ? app.data.openSummary() : app.data.open();
     }
@@ -320,7 +321,7 @@ function ruleOf(tick, latencies, can) {
   if (trouble === "no_leader") return rich`Nobody leads, so nothing can be saved. Bring a node back${can.includes("promote") ? ", or force a follower to lead, which can lose saved writes" : ""}.`;
   if (trouble) return rich`${capital(NUMBER[latencies.links])} can answer and ${NUMBER[k]} ${k === 1 ? "is" : "are"} needed: every write is refused.`;
   const all = k === tick.nodes.length - 1;
-  const rule = !k ? "no follower" : all ? "all followers" : k === latencies.links ? `all ${NUMBER[k]} that are left` : `the ${ORDINAL[k]} of ${NUMBER[latencies.links]}`;
+  const rule = !k ? "no follower" : all ? "all followers" : latencies.links === 1 ? "the one that is left" : k === latencies.links ? `all ${NUMBER[k]} that are left` : `the ${ORDINAL[k]} of ${NUMBER[latencies.links]}`;
   const gone = rows(tick).filter((one) => !one.counts).map((one) => follower(one.name));
   const away = gone.length ? ` Without an answer: ${gone.join(", ")}.` : "";
   if (!can.includes("config")) return rich`Each write waits for *${rule}*.${away} _Write a key_, and see it on its way.`;

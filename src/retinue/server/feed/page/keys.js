@@ -27,12 +27,23 @@ export const keyText = (key) => visible(decoded(key).replace(BEFORE_BYTE, "$&$&"
 export const typedOf = (key) => spelled(keyText(key));
 
 /**
- * The key or prefix that was typed, with the escapes of the nodes.
+ * The prefix that was typed, with the escapes of the nodes. It may lack the closing quote of a key that is in quotes.
  * @param {string} typed
  */
-export function keyOf(typed) {
-  const inner = typed.slice(1, -1);
-  const text = (visible(inner) === typed ? inner : typed).replace(
+export const prefixOf = (typed) => (isQuoted(typed) ? keyOf(typed) : withBytes(typed.replace(/^"/, "")));
+
+/**
+ * The key that was typed, with the escapes of the nodes.
+ * @param {string} typed
+ */
+export const keyOf = (typed) => withBytes(isQuoted(typed) ? typed.slice(1, -1) : typed);
+
+/** @param {string} typed */
+const isQuoted = (typed) => visible(typed.slice(1, -1)) === typed;
+
+/** @param {string} typed without the quotes around it */
+function withBytes(typed) {
+  const text = typed.replace(
     TYPED_BYTE,
     (_, { length }, digits) => "\\".repeat(Math.floor(length / 2)) + (length % 2 ? byteOf(digits) : `x${digits}`),
   );

@@ -2,7 +2,7 @@
 // The keys of one database with a prefix, a page at a time. Choosing one compares its replicas.
 
 import { showText, spelled } from "./escapes.js";
-import { keyButton, keyOf } from "./keys.js";
+import { keyButton, keyOf, prefixOf } from "./keys.js";
 import { Poll, read } from "./reports.js";
 import { element } from "./rich.js";
 import { byId, counted, Rows, setText, ttlInUnits, ttlText, typeText, valueText } from "./texts.js";
@@ -125,7 +125,7 @@ export class Listing {
   }
 
   #target() {
-    const prefix = keyOf(this.#prefix.value);
+    const prefix = prefixOf(this.#prefix.value);
     const query = new URLSearchParams({ db: String(this.#db), prefix, limit: String(PAGE_KEYS) });
     const after = this.#afters.at(-1);
     if (after !== undefined) query.set("after", after);

@@ -146,7 +146,8 @@ export class Replicas {
       return rich`${name} has no value. _${hint}_, and see it arrive on each node.`;
     }
     const same = cards.filter((card) => card.item !== undefined && !card.differs).length;
-    const count = same === cards.length ? `all ${same}` : `${same} of ${cards.length}`;
+    const isSure = cards.every((card) => card.item !== undefined || card.differs);
+    const count = same === cards.length ? `all ${same}` : `${isSure ? "" : "at least "}${same} of ${cards.length}`;
     const isAlone = cards.length === 1 || (newest.role !== "leader" && !newest.state); // a follower's own page
     const where = isAlone ? "this node" : `${count} nodes`;
     const state = newest.item || wasSaved ? rich`is ${described(newest.item)}` : "has no value";

@@ -9,13 +9,13 @@ const MS_PER_CHARACTER = 70;
 let timer = 0;
 
 /**
- * Show this text for as long as it takes to read. An empty text removes the message.
+ * Show this text, by default for as long as it takes to read. An empty text removes the message.
  * @param {string} text
  */
-export function toast(text) {
+export function toast(text, ms = Math.max(SHORTEST_MS, MS_PER_CHARACTER * text.length)) {
   const place = byId("toast");
   place.textContent = text;
   place.classList.toggle("on", text !== "");
   clearTimeout(timer);
-  timer = setTimeout(() => place.classList.remove("on"), Math.max(SHORTEST_MS, MS_PER_CHARACTER * text.length));
+  timer = setTimeout(() => place.classList.remove("on"), ms);
 }

@@ -107,7 +107,7 @@ export class View {
     $("pause").textContent = moment.live ? "Pause" : "Go live";
     const speed = moment.slow > 1 ? `live, one write slowed ${moment.slow} times` : "live, at true speed";
     $("when-says").textContent = !moment.live ? `${ago.toFixed(1)} s ago, standing still` : tick.trouble === "no_events" ? "out of date" : speed;
-    $("story").classList.toggle("stale", tick.trouble === "no_events");
+    $("story").className = tick.trouble === "no_events" ? "stale" : "";
     if (performance.now() - this.#described > DESCRIBE_MS) this.#describe(write, ago, trouble);
   }
 
