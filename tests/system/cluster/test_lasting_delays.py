@@ -1,7 +1,10 @@
 """The simulated delays belong to the cluster: they outlast any node, and end with a restart that gives other ones."""
 
+import shutil
+
 import pytest
 
+from retinue import LocalCluster
 from tests.clusters import RecordedCluster, StartCluster
 from tests.system.cluster.verification import led, status
 from tests.waiting import wait_until
@@ -54,3 +57,55 @@ def test_a_leader_that_restarts_with_other_delays_sets_them(start_cluster: Start
     changed.start(["leader"])
     wait_until(lambda: status(cluster, "leader")["leader"], "the restarted node knows the leader", 20)
     wait_for_delay(cluster, [*cluster.names], 7)
+
+
+@pytest.mark.parametrize("has_successor", [False, True])
+def test_a_change_on_a_follower_reaches_no_other_node(start_cluster: StartCluster, has_successor: bool) -> None:
+    cluster = start_cluster(followers=2, write_quorum=1, failover_ms=0, leader_returns=False)
+    set_delay(cluster, 40)
+    cluster.patch_config("follower1", {"max_delay_ms": 999})
+    cluster.kill("follower2")
+    cluster.kill("leader")
+    cluster.start(["leader"])
+    if has_successor:
+        cluster.promote("follower1")
+    wait_for_delay(cluster, ["leader", "follower1"] if has_successor else ["leader"], 40)
+
+
+def test_a_change_of_all_nodes_holds_although_the_leader_was_down(start_cluster: StartCluster) -> None:
+    cluster = start_cluster(followers=2, write_quorum=1, failover_ms=0)
+    set_delay(cluster, 40)
+    cluster.kill("leader")
+    for name in cluster.names[1:]:
+        wait_until(lambda name=name: status(cluster, name)["summary"]["leader"] is None, "the link is gone", 20)
+    cluster.configure_network({"max_delay_ms": 7})
+    cluster.start(["leader"])
+    wait_for_delay(cluster, [*cluster.names], 7)
+
+
+def test_the_delays_of_a_deposed_leader_give_way_to_those_of_its_successor(start_cluster: StartCluster) -> None:
+    cluster = start_cluster(followers=2, write_quorum=1, failover_ms=0, leader_returns=False)
+    cluster.isolate("leader")
+    cluster.promote("follower1")
+    cluster.patch_config("leader", {"max_delay_ms": 300})
+    cluster.heal()
+    wait_until(lambda: status(cluster, "leader")["leader"] == "follower1", "the old leader follows", 20)
+    wait_for_delay(cluster, [*cluster.names], 0)
+
+
+def test_a_wiped_node_learns_the_delays(start_cluster: StartCluster) -> None:
+    cluster = start_cluster(followers=2, write_quorum=1, max_delay_ms=5, leader_returns=False)
+    set_delay(cluster, 40)
+    cluster.kill("leader")
+    shutil.rmtree(cluster.node_dir("leader"))
+    cluster.start(["leader"])
+    wait_for_delay(cluster, [*cluster.names], 40)
+
+
+def test_a_reset_ends_the_delays() -> None:
+    with LocalCluster(3) as cluster:
+        cluster.configure(max_delay_ms=40)
+        cluster.reset()
+        client = cluster.client()
+        client.put("color", "red")
+        assert client.request("GET", "/config")["max_delay_ms"] == 0

@@ -72,7 +72,7 @@ class Control:
         A leader publishes the delays: responsive followers have them when this returns. Everything is validated before
         anything changes. Raises `InvalidValue`, `SettingsConflict`, `NotLeader`, and the errors of a write.
         """
-        self._driver.delays.follow_leader()  # Adopted later, the leader's delays would undo this change.
+        self._driver.delays.update()  # Adopted later, the leader's delays would undo this change.
         peers = tuple(member.name for member in self._cluster.members if member.name != self._cluster.name)
         network = _by_member_names(network, {self._cluster.naming.name(name): name for name in peers})
         copy(self._driver.network).configure(network, peers)
@@ -88,7 +88,8 @@ class Control:
                 outcome="committed",
             ) from None
         if self._driver.network.delays != old_delays:
-            self._driver.delays.record_change()
+            leader = self._cluster.heard_leader
+            self._driver.delays.record_change(has_leader=leader is not None and self._driver.peers.is_dialed_by(leader))
         if was_held_back and not self._driver.network.is_held_back:
             self._driver.peers.reset_links()  # On a new link, the leader sends what is missing without a timeout.
         self._driver.pace()

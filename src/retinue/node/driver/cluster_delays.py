@@ -1,9 +1,10 @@
 """The simulated delays of the cluster: the newest change holds for as long as any node that has it runs.
 
-A change is a `PATCH /config` on the leader, or the restart of a node that has led with other delays in its settings.
-A `DelayStamp` orders the changes. A node that leads or campaigns sends its delays with each ping, and a node that has
-newer ones returns them with the pong. So a node that has restarted, or was cut off, learns them before it leads.
-Nothing is stored.
+A `DelayStamp` orders the changes. A leader makes a new one when it begins to serve, and for each `PATCH /config`. So
+does a node that has led, and has restarted with other delays in its settings.
+
+A node that leads or campaigns sends the cluster's delays with each ping, and a node that has newer ones returns them
+with the pong. So a node that has restarted, or was cut off, learns them before it serves. Nothing is stored.
 """
 
 import zlib
@@ -14,8 +15,9 @@ import msgspec
 from retinue.core.replica import Replica
 from retinue.node.links.network import DelayStamp, Network, NetworkPatch
 
-FIRST_DELAYS = (0, 1)
-"""The order of the delays that the first leader has from its settings."""
+
+def _checksum(delays: NetworkPatch) -> int:
+    return zlib.crc32(msgspec.json.encode(delays))
 
 
 class ClusterDelays:
@@ -24,63 +26,67 @@ class ClusterDelays:
     def __init__(self, replica: Replica, network: Network, on_change: Callable[[], None]) -> None:
         self._replica, self._network, self._on_change = replica, network, on_change
         self._configured = network.delays
-        self._checksum = zlib.crc32(msgspec.json.encode(self._configured))
+        self._checksum = _checksum(self._configured)
+        self._delays: NetworkPatch | None = None
+        """The cluster's delays, once this node knows them. Those of `network` differ after a change on a follower."""
         self._stamp = DelayStamp()
-        self._from_ping: tuple[str, NetworkPatch, DelayStamp | None] | None = None
-        self._handled: tuple[int, NetworkPatch, DelayStamp | None] | None = None
+        self._served_epoch = 0
+        self._last_ping: tuple[str, NetworkPatch, DelayStamp | None] | None = None
 
-    def stamp(self) -> DelayStamp:
-        """The stamp of this node's delays.
+    def stamped(self) -> tuple[NetworkPatch, DelayStamp]:
+        """The cluster's delays as far as this node knows them, and their stamp."""
+        self.update()
+        return self._delays or self._network.delays, self._stamp
 
-        A leader that serves has heard its followers. If none of them had delays, its own become those of the cluster.
-        """
-        stamp, name = self._stamp, self._replica.name
-        if self._replica.serving and name not in stamp.settings:
-            self._stamp = DelayStamp(*max(stamp.order, FIRST_DELAYS), stamp.settings | {name: self._checksum})
-        return self._stamp
+    def update(self) -> None:
+        """Stamp the delays if this node has begun to serve. Otherwise, take those of the leader's last ping."""
+        replica = self._replica
+        if replica.serving and self._served_epoch < replica.promised:
+            self._served_epoch = replica.promised
+            # After a restart, a leader can serve before it has heard the others. Their delays must then be newer.
+            self._renew_stamp(0 if self._delays is None else replica.promised)
+            self._simulate(self._delays or self._network.delays)
+        # A ping can arrive before the first heartbeat, from which this node learns that its sender leads.
+        elif self._last_ping is not None and replica.election.is_last_leader(self._last_ping[0]):
+            (leader, delays, stamp), self._last_ping = self._last_ping, None
+            if stamp is None:  # Release 0.34 has none. Its delays count as the leader's settings, and never as newer.
+                self._accept(delays, DelayStamp(settings={leader: _checksum(delays)}))
+            elif stamp.order >= self._stamp.order:
+                self._accept(delays, stamp)
 
-    def record_change(self) -> None:
-        """Make the present delays of a leader the newest. On any other node, a change stays local."""
-        if self._replica.leadership is not None:
-            self._supersede(self._stamp)
+    def record_change(self, *, has_leader: bool) -> None:
+        """Handle a change of `network`. On a follower it stays local, unless no leader is left to make it."""
+        is_leader = self._replica.leadership is not None
+        if is_leader or not has_leader:
+            self._delays = self._network.delays
+        if is_leader:
+            self._renew_stamp(self._replica.promised)
 
     def on_ping(self, sender: str, delays: NetworkPatch, stamp: DelayStamp | None) -> None:
-        """Handle the delays of a node that leads or campaigns. Those of release 0.34 have no stamp."""
-        self._from_ping = sender, delays, stamp
-        self.follow_leader()
+        """Handle the delays of a node that leads or campaigns."""
+        self._last_ping = sender, delays, stamp
+        self.update()
 
     def on_pong(self, delays: NetworkPatch, stamp: DelayStamp) -> None:
         """Handle the delays that a dialed node has returned."""
+        self.update()
         if stamp.order > self._stamp.order:
-            self._adopt(delays, stamp)
+            self._accept(delays, stamp)
 
-    def follow_leader(self) -> None:
-        """Adopt the delays that the leader has sent, if they or the epoch have changed, unless they are outdated."""
-        # They can arrive before the first heartbeat, from which this node learns that their sender leads.
-        if self._from_ping is None or not self._replica.election.is_last_leader(self._from_ping[0]):
-            return
-        _, delays, stamp = self._from_ping
-        if (received := (self._replica.promised, delays, stamp)) == self._handled:
-            return
-        has_same_delays = self._handled is not None and received[:2] == self._handled[:2]
-        self._handled = received
-        stamp = stamp or DelayStamp(self._replica.promised, self._stamp.number + 1)
-        if stamp.order >= self._stamp.order:
-            # When a leader begins to serve, it renews only the stamp. A change on this follower outlasts that.
-            is_renewal = has_same_delays and stamp.order <= max(self._stamp.order, FIRST_DELAYS)
-            self._adopt(self._network.delays if is_renewal else delays, stamp)
+    def _accept(self, delays: NetworkPatch, stamp: DelayStamp) -> None:
+        self._stamp = stamp
+        if stamp.settings.get(self._replica.name, self._checksum) != self._checksum:
+            self._simulate(self._configured)
+            self._renew_stamp(self._replica.promised)
+        elif delays != self._delays:
+            self._simulate(delays)
 
-    def _adopt(self, delays: NetworkPatch, stamp: DelayStamp) -> None:
-        has_other_settings = stamp.settings.get(self._replica.name, self._checksum) != self._checksum
-        if has_other_settings:
-            self._network.adopt(self._configured)
-            self._supersede(stamp)
-        else:
-            self._network.adopt(delays)
-            self._stamp = stamp
+    def _simulate(self, delays: NetworkPatch) -> None:
+        self._delays = delays
+        self._network.adopt(delays)
         self._on_change()
 
-    def _supersede(self, stamp: DelayStamp) -> None:
-        """Give this node's delays a stamp that is newer than `stamp`."""
+    def _renew_stamp(self, epoch: int) -> None:
+        stamp = self._stamp
         settings = stamp.settings | {self._replica.name: self._checksum}
-        self._stamp = DelayStamp(max(stamp.epoch, self._replica.promised), stamp.number + 1, settings)
+        self._stamp = DelayStamp(max(stamp.epoch, epoch), stamp.number + 1, settings)
