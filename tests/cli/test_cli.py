@@ -248,12 +248,13 @@ def test_scan_reads_all_pages(make_node: MakeNode, capsys: pytest.CaptureFixture
 def test_status_starts_with_the_leader(
     make_node: MakeNode, capsys: pytest.CaptureFixture[str], status: dict[str, object], first: str
 ) -> None:
-    followers = [{"name": "f\x1b", "lag_versions": 3, "link": {}}]
+    followers = [{"name": "f\x1b", "lag_versions": 3, "lag_ms": 1, "state": "live", "voter": False, "link": {}}]
     node = make_node((200, {"node": "a", "epoch": 7, "followers": followers, **status}))
     assert cli.main(["status", "--url", node.url]) == 0
     output = capsys.readouterr().out
     assert output.splitlines()[0] == first
     assert "f\\x1b" in output
+    assert "live, no vote" in output
     assert "\x1b" not in output
 
 

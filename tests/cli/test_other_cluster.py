@@ -1,6 +1,7 @@
 """Subcommands beside a cluster that they did not start, as after `docker compose up`."""
 
 import json
+import re
 
 import pytest
 
@@ -35,7 +36,7 @@ def test_the_cluster_is_shown_and_used_also_after_a_failover(nodes, run, tmp_pat
     nodes.start(1, 2, 0, leader_returns=False)
     nodes.wait_for(2)
     summary = nodes.status(0)["summary"]
-    assert "\n".join(summary["lines"]) in run("nodes")
+    assert "\n".join(summary["lines"][1:]) in run("nodes")
     listed = json.loads(run("nodes --json"))
     assert (listed["nodes"], listed["summary"], listed["other_cluster"]["summary"]) == ([], None, summary)
     for command, code in (("stop follower1", 0), ("logs", 1), ("start", 2), ("restart", 2)):
@@ -48,7 +49,7 @@ def test_the_cluster_is_shown_and_used_also_after_a_failover(nodes, run, tmp_pat
 
     nodes.stop(0)
     wait_until(lambda: "writes: accepted" in run("nodes"))
-    assert "led by: follower" in run("nodes")
+    assert re.search(r"^follower\d (leads|has led for)", run("nodes"), re.MULTILINE)
     run("put color red")
     assert run("get color --read strong").startswith(f"redThe node at {nodes.url(0)} does not respond")
     run("status", code=4)

@@ -159,7 +159,7 @@ def test_the_subcommands_of_a_client(windows: System) -> None:
     results = commands(windows, *lines, "--completion bash")
     assert [(code, errors) for code, _, errors in results] == [(0, "")] * len(results)
     assert results[1][1] == "lab\tblue\n"
-    assert "leader leads" in results[4][1]
+    assert "leader has led for" in results[4][1]
 
 
 def test_values_and_json_survive_the_encoding_of_a_pipe(windows: System) -> None:

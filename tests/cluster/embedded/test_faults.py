@@ -207,4 +207,4 @@ def test_a_reset_leaves_nothing_but_the_processes(retinue_cluster):
     assert [node.client().get("a").value for node in cluster.nodes] == [2] * 3
     with redis.from_url(cluster.redis_url) as connection:
         assert connection.script_exists(script) == [False]
-    assert cluster.leader.log().count("bootstrapped") == 1
+    assert cluster.leader.log().count("it created the cluster") == 1

@@ -112,7 +112,7 @@ def test_a_dead_leader_is_not_named_and_its_lag_is_unknown(nodes, start_three, c
     nodes.send("POST", "/promote", {}, 1).checked()
     assert cli.main(["status", "--url", nodes.url(1)]) == 0
     rows = [line.split() for line in capsys.readouterr().out.splitlines()]
-    assert ["leader", "unreachable", *["unknown"] * 4, nodes.url(0)] in rows
+    assert ["leader", "unreachable", *["unknown"] * 3, nodes.url(0)] in rows
 
 
 def test_a_full_store_warns_and_then_refuses_until_keys_are_deleted(nodes):
@@ -141,3 +141,20 @@ def test_a_full_store_warns_and_then_refuses_until_keys_are_deleted(nodes):
 )
 def test_survivable_failures_are_counted_in_nodes_and_followers(counts, text):
     assert _survivable(Tolerance(*counts, None), has_stopped=False) == text
+
+
+def test_a_candidate_does_not_call_itself_the_leader(nodes, start_three):
+    start_three()
+    for name in 1, 2, 0:
+        nodes.stop(name)
+    nodes.start(0)
+    assert nodes.status(0)["summary"]["refusal"].startswith("No leader is known here")
+
+
+def test_the_status_of_a_healthy_cluster_names_the_leader_once_and_no_votes(nodes, start_three, capsys):
+    start_three()
+    wait_until(lambda: nodes.status(0)["leader_reason"] and all(f["voter"] for f in nodes.status(0)["followers"]))
+    assert cli.main(["status", "--url", nodes.url(0)]) == 0
+    shown = capsys.readouterr().out
+    assert shown.startswith("leader has led for ")
+    assert [word for word in ("leads", "led by", "vote") if word in shown] == []
