@@ -72,7 +72,7 @@ usage() {
 
 start, restart and restore read WRITE_QUORUM, MIN_DELAY, MAX_DELAY (milliseconds), DISTANCES (such as 1,2,20,40,90: near
 and far followers), FOLLOWER_COUNT, PORT (the leader's, followers count up) and DATA_DIR from the environment, and every
-other setting of docs/reference/settings.md. They may also follow the subcommand: ./run.sh restart WRITE_QUORUM=2
+other setting of docs/reference/settings.md. A variable may also follow the subcommand: ./run.sh restart WRITE_QUORUM=2
 The cluster keeps them, but a stop ends the delays. --unset NAME drops one.
 TEXT
 }
@@ -221,8 +221,15 @@ run_retinue() {
 }
 
 run_for_cluster() {
+    local word words=()
+    for word in "$@"; do
+        case $word in
+        DATA_DIR=* | RETINUE_DATA_DIR=*) export "${word?}" ;; # The default below depends on them.
+        *) words+=("$word") ;;
+        esac
+    done
     export DATA_DIR=${DATA_DIR:-${RETINUE_DATA_DIR:-$checkout/.retinue}}
-    run_retinue "$@"
+    run_retinue "${words[@]}"
 }
 
 run_docs() {

@@ -179,6 +179,12 @@ def test_sh_runs_the_script_and_other_subcommands_reach_retinue(tmp_path: Path) 
     assert (done.returncode, done.stdout.split()[:3]) == (0, ["usage:", "retinue", "verify"]), done.stderr
 
 
+def test_a_data_directory_after_the_subcommand_replaces_the_default(tmp_path: Path) -> None:
+    words = f"RETINUE_DATA_DIR={tmp_path / 'other'}", "FOLLOWER_COUNT=x"
+    done = Shell(ROOT / "run.sh", tmp_path)("restart", *words)
+    assert "FOLLOWER_COUNT=x is not allowed" in done.stderr
+
+
 def tools_without_python(directory: Path) -> Path:
     """A directory with what run.sh calls, for a PATH without any Python."""
     for tool in ("bash", "cat", "cksum", "dirname", "readlink", "rm"):

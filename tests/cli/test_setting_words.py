@@ -1,6 +1,7 @@
 """Every name of a setting works wherever a setting is given."""
 
 import json
+import os
 
 import pytest
 
@@ -17,17 +18,44 @@ def parse(words: str):
     return cli.shared_parser().parse_args(words.split())
 
 
-def test_each_name_of_each_setting_stands_for_its_option():
+def test_each_name_of_each_setting_stands_for_its_variable():
     for setting in DEFINITIONS:
         for name in setting.name, setting.flag[2:], *setting.environment:
             assert by_own_names([(name, "1")]) == {setting.name: "1"}
-            assert given_settings(parse(f"serve {name}=1")) == {setting.name: True if setting.is_switch else "1"}
+            [(variable, value)] = parse(f"serve {name}=1").assigned_variables.items()
+            assert (variable in setting.environment, value) == (True, "1")
+            assert variable == name or name not in setting.environment
 
 
 def test_start_takes_assignments_beside_a_node_and_options():
     parsed = parse("start QUORUM_SIZE=2 follower1 --MAX_DELAY 8 tls=off FOLLOWER_COUNT=3 --data-dir port=1")
-    assert (parsed.node, parsed.follower_count) == ("follower1", "3")
-    assert given_settings(parsed) == {"write_quorum": "2", "max_delay_ms": "8", "tls": False, "data_dir": "port=1"}
+    assert parsed.node == "follower1"
+    assert parsed.assigned_variables == {"QUORUM_SIZE": "2", "TLS": "off", "FOLLOWER_COUNT": "3"}
+    assert given_settings(parsed) == {"max_delay_ms": "8", "data_dir": "port=1"}
+
+
+@pytest.mark.parametrize(
+    ("command", "variables", "error"),
+    [
+        ("start", "WRITE_QUORUM=1 QUORUM_SIZE=2", "WRITE_QUORUM=1 and QUORUM_SIZE=2 conflict"),
+        ("start", "WRITE_QUORUM= ROLE=leader FOLLOWER_COUNT=x", "FOLLOWER_COUNT=x is not allowed"),
+        ("nodes", "PORT=1 DATA_DIR=~nobody-here/x", "DATA_DIR=~nobody-here/x is not allowed"),
+        (
+            "lab quorum --preset classic --simulated",
+            "WRITE_QUORUM=2 FOLLOWER_COUNT=3 MIN_DELAY=x",
+            "MIN_DELAY=x is not",
+        ),
+    ],
+)
+def test_a_word_acts_as_its_variable(tmp_path, monkeypatch, capsys, command, variables, error):
+    monkeypatch.chdir(tmp_path)
+    before = dict(os.environ)
+    as_words = cli.main(f"{command} {variables}".split()), capsys.readouterr()
+    assert error in as_words[1].err
+    assert dict(os.environ) == before
+    for variable in variables.split():
+        monkeypatch.setenv(*variable.split("="))
+    assert (cli.main(command.split()), capsys.readouterr()) == as_words
 
 
 def test_keys_values_and_files_are_no_settings(tmp_path, monkeypatch):
@@ -35,6 +63,21 @@ def test_keys_values_and_files_are_no_settings(tmp_path, monkeypatch):
     (tmp_path / "port=1").touch()
     assert parse("restore port=1").file == "port=1"
     assert parse("put PORT=1 WRITE_QUORUM=2").key == "PORT=1"
+    assert parse("scan PORT=1").prefix == "PORT=1"
+
+
+@pytest.mark.parametrize(
+    ("word", "advice"),
+    [
+        *[("tset", "`./run.sh test`?"), ("tests", "`./run.sh test`?"), ("doc", "`./run.sh docs`?")],
+        *[("set", "`./run.sh retinue put`?"), ("prefix", "see `./run.sh help`"), ("trace", "see `./run.sh help`")],
+    ],
+)
+def test_a_mistake_under_run_sh_leads_to_its_subcommands_too(monkeypatch, capsys, word, advice):
+    monkeypatch.setenv("RETINUE_COMMAND", "./run.sh retinue")
+    with pytest.raises(SystemExit):
+        cli.main([word])
+    assert advice in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("subcommand", ["start", "config"])

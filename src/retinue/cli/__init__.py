@@ -165,7 +165,8 @@ def _run(argv: list[str]) -> int:
         if parsed.subcommand is None:
             parser.print_help()
             return EXIT_DONE
-        with destination.resolved_cluster(parsed):
+        variables = getattr(parsed, "assigned_variables", {})
+        with destination.overlaid_environment(variables), destination.resolved_cluster(parsed):
             return int(parsed.run(parsed))
     except RetinueError as error:
         output.print_error(error, as_json=bool(getattr(parsed, "json", False)))

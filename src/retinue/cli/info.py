@@ -25,8 +25,12 @@ A node takes each setting from the first of these places that has it:
 4. The default.
 
 Every name of a setting works, in upper or lower case, in a file, in `retinue config`, in `PATCH /config` and as a
-keyword of `LocalCluster`. A subcommand that has a setting's flag also takes it as `NAME=VALUE`, as in
-`retinue restart WRITE_QUORUM=2 MAX_DELAY=800`.
+keyword of `LocalCluster`.
+
+After a subcommand, a word `NAME=VALUE` with any name of a setting sets that setting's environment variable:
+`retinue restart WRITE_QUORUM=2` is the same as `WRITE_QUORUM=2 retinue restart`. So it has no effect where the variable
+has none, as on `retinue init`. The arguments of `put`, `get`, `delete`, `scan`, `watch`, `export`, `config` and
+`secrets` are never variables.
 
 If two variables give one setting different values, the node does not start. An empty variable counts as unset.
 

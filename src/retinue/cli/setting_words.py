@@ -1,48 +1,60 @@
-"""The other ways to write a setting's option: `WRITE_QUORUM=2` and `--quorum-size 2` mean `--write-quorum 2`."""
+"""Settings among a subcommand's arguments: `NAME=VALUE` is an environment variable, and any name works as an option."""
 
 import argparse
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable
 from pathlib import Path
 
 from retinue.plumbing.settings import PREFIX, named, unknown_setting
 
 FOLLOWER_COUNT_NAMES = (f"{PREFIX}FOLLOWER_COUNT", "FOLLOWER_COUNT")
 
-_WORD = re.compile(r"(?P<dashes>--)?(?P<name>[A-Za-z][\w-]*)(?:=(?P<value>.*))?", re.DOTALL)
+_USERS_TEXT = {"KEY", "PREFIX", "NAME=VALUE", "NAME=ROLE"}
+"""The arguments that are a user's text. A subcommand that has one of them takes no variables."""
+
+_ASSIGNMENT = re.compile(r"([A-Za-z][\w-]*)=(.*)", re.DOTALL)
 
 
-def with_own_options(words: Iterable[str], options: Mapping[str, argparse.Action], *, is_strict: bool) -> Iterator[str]:
-    """A subcommand's arguments, in which each name of a setting is replaced by the option that it has among `options`.
+def split_variables(words: Iterable[str], parser: argparse.ArgumentParser) -> tuple[list[str], dict[str, str]]:
+    """Split a subcommand's words into the arguments for its `parser`, and the environment variables that they set.
 
-    With `is_strict`, an assignment to an unknown name raises `SettingsError`.
+    Raises `SettingsError` for an assignment to an unknown name, unless that word may be another argument.
     """
-    remaining, is_value = iter(words), False
+    options = parser._option_string_actions
+    positionals = {action.metavar for action in parser._actions if not action.option_strings}
+    is_strict = positionals <= {"NODE"} or parser.get_default("takes_settings")
+    arguments: list[str] = []
+    variables: dict[str, str] = {}
+    remaining = iter(words)
     for word in remaining:
-        if word == "--":
-            yield from (word, *remaining)
-            return
         # An option's value and a file's name may look like an assignment.
-        stays = is_value or word in options or Path(word).exists()
-        own = word if stays else _own_option(word, options, is_strict=is_strict)
-        is_value = own in options and options[own].nargs != 0
-        yield own
+        is_value = bool(arguments) and arguments[-1] in options and options[arguments[-1]].nargs != 0
+        assignment = None if is_value or positionals & _USERS_TEXT else _ASSIGNMENT.fullmatch(word)
+        if word == "--":
+            arguments += [word, *remaining]
+        elif assignment is None or Path(word).exists():
+            arguments.append(word if is_value else _with_own_flag(word, options.keys()))
+        elif variable := _variable(assignment[1]):
+            variables[variable] = assignment[2]
+        elif is_strict:
+            raise unknown_setting(assignment[1], "follower_count")
+        else:
+            arguments.append(word)
+    return arguments, variables
 
 
-def _own_option(word: str, options: Mapping[str, argparse.Action], *, is_strict: bool) -> str:
-    match = _WORD.fullmatch(word)
-    if match is None or not (match["dashes"] or match["value"] is not None):
+def _variable(name: str) -> str | None:
+    """The environment variable for a name of a setting: that name in capitals if it is one, else the setting's own."""
+    capitals, setting = name.upper().replace("-", "_"), named(name)
+    if setting is None:
+        return capitals if capitals in FOLLOWER_COUNT_NAMES else None
+    return capitals if capitals in setting.environment else setting.environment[0]
+
+
+def _with_own_flag(word: str, flags: Collection[str]) -> str:
+    """Replace another name of a setting in an option, as in `--quorum-size=2`, if `flags` has the setting's own."""
+    flag, equals, value = word.partition("=")
+    if not flag.startswith("--") or flag in flags or _variable(flag[2:]) is None:
         return word
-    name, value = match["name"], match["value"]
-    setting = named(name)
-    is_count = name.upper().replace("-", "_") in FOLLOWER_COUNT_NAMES
-    flag = setting.flag if setting is not None else "--follower-count" if is_count else None
-    if flag is None and not match["dashes"] and is_strict:
-        raise unknown_setting(name, "follower_count")
-    if flag is None or flag not in options:
-        return word
-    if value is None:
-        return flag
-    if setting is not None and isinstance(options[flag], argparse.BooleanOptionalAction):
-        return flag if setting.read(name, value) else f"--no-{flag[2:]}"
-    return f"{flag}={value}"
+    own = setting.flag if (setting := named(flag[2:])) else "--follower-count"
+    return own + equals + value if own in flags else word
