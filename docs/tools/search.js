@@ -21,6 +21,10 @@ const PAGE_BOOSTS = [
   [/\/(internals\/|bench\/|ARCHITECTURE|CONTRIBUTING)/, 0.6],
 ];
 const GUIDE_BOOST = 1.5;
+const UNFINISHED_BOOST = 0.3;
+/** The search for typos takes seconds in a very long word. */
+const MAX_TYPO_LETTERS = 30;
+const AS_PREFIX = { wildcard: engine.Query.wildcard.TRAILING, usePipeline: false };
 
 engine.tokenizer.separator = /[^\p{L}\p{N}]/u;
 
@@ -70,9 +74,11 @@ function find(index, question) {
       query.term(word);
       if (isKnown(word)) continue;
       // The word may be unfinished, or have a typo.
-      query.term(word, { wildcard: engine.Query.wildcard.TRAILING, usePipeline: false });
-      if (word.length > 4) query.term(word, { editDistance: 1 });
+      query.term(word, AS_PREFIX);
+      if (word.length > 4 && word.length <= MAX_TYPO_LETTERS) query.term(word, { editDistance: 1 });
     }
+    // The last word may be unfinished even if some page has it, as `dash` is.
+    if (words.length) query.term(words.at(-1), { ...AS_PREFIX, boost: UNFINISHED_BOOST });
   });
 }
 

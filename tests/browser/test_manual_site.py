@@ -129,6 +129,12 @@ def test_the_first_hit_answers_an_everyday_question(reader):
         expect(hits.first, question).to_have_attribute("href", re.compile(place))
 
 
+def test_an_unfinished_last_word_finds_its_page_although_it_is_a_word_too(reader):
+    reader.goto("http://localhost/index.html")
+    open_search(reader).fill(f"{'x' * 3000} dash")
+    expect(reader.locator("[role=option][href*='how-do-i-open-the-dashboard']")).to_have_count(1)
+
+
 def test_the_search_leaves_out_the_history(site):
     pages = {item["location"].partition("#")[0] for item in json.loads((site / "search.json").read_text())["items"]}
     assert "ARCHITECTURE.html" in pages
