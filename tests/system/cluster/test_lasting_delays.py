@@ -59,17 +59,25 @@ def test_a_leader_that_restarts_with_other_delays_sets_them(start_cluster: Start
     wait_for_delay(cluster, [*cluster.names], 7)
 
 
-@pytest.mark.parametrize("has_successor", [False, True])
-def test_a_change_on_a_follower_reaches_no_other_node(start_cluster: StartCluster, has_successor: bool) -> None:
+def test_a_change_on_a_follower_reaches_no_other_node(start_cluster: StartCluster) -> None:
     cluster = start_cluster(followers=2, write_quorum=1, failover_ms=0, leader_returns=False)
     set_delay(cluster, 40)
     cluster.patch_config("follower1", {"max_delay_ms": 999})
     cluster.kill("follower2")
     cluster.kill("leader")
     cluster.start(["leader"])
-    if has_successor:
-        cluster.promote("follower1")
-    wait_for_delay(cluster, ["leader", "follower1"] if has_successor else ["leader"], 40)
+    wait_for_delay(cluster, ["leader"], 40)
+
+
+def test_a_change_of_all_nodes_holds_although_the_leader_hung(start_cluster: StartCluster) -> None:
+    cluster = start_cluster(followers=2, write_quorum=1, failover_ms=0)
+    set_delay(cluster, 40)
+    cluster.pause("leader")
+    cluster.configure_network({"max_delay_ms": 7})
+    cluster.promote("follower1")
+    wait_for_delay(cluster, ["follower1", "follower2"], 7)
+    cluster.resume("leader")
+    wait_for_delay(cluster, [*cluster.names], 7)
 
 
 def test_a_change_of_all_nodes_holds_although_the_leader_was_down(start_cluster: StartCluster) -> None:

@@ -45,7 +45,7 @@ class ClusterDelays:
             self._served_epoch = replica.promised
             # After a restart, a leader can serve before it has heard the others. Their delays must then be newer.
             self._renew_stamp(0 if self._delays is None else replica.promised)
-            self._simulate(self._delays or self._network.delays)
+            self._simulate(self._network.delays)
         # A ping can arrive before the first heartbeat, from which this node learns that its sender leads.
         elif self._last_ping is not None and replica.election.is_last_leader(self._last_ping[0]):
             (leader, delays, stamp), self._last_ping = self._last_ping, None
@@ -55,7 +55,7 @@ class ClusterDelays:
                 self._accept(delays, stamp)
 
     def record_change(self, *, has_leader: bool) -> None:
-        """Handle a change of `network`. On a follower it stays local, unless no leader is left to make it."""
+        """Handle a change of `network`. A follower that has a leader keeps it to itself until it leads."""
         is_leader = self._replica.leadership is not None
         if is_leader or not has_leader:
             self._delays = self._network.delays

@@ -128,8 +128,10 @@ def _delay(link: LinkConditions) -> str:
 def _lines(node: Node, status: Status, summary: Summary) -> Iterator[str]:
     if summary.leader is None:
         yield f"led by: nobody, as far as node {node.display_name} knows"
+    elif node.cluster.leads:
+        yield f"led by: {node.display_name}"
     else:
-        yield f"led by: {node.naming.name(summary.leader)}"
+        yield f"led by: {node.naming.name(summary.leader)}, as far as node {node.display_name} knows"
     if summary.write_quorum is None:
         yield "write quorum: unknown"
     else:
