@@ -43,10 +43,10 @@ def test_any_bytes_become_text_without_controls_and_back(raw):
         assert unescaped(text) == raw
 
 
-def test_text_of_any_script_is_not_escaped_but_a_binary_key_is_ascii(served, client):
-    client.mset({text: text for text in ORDINARY_TEXTS} | {b"\xd7\x90\xff": "\u202e"})
+def test_text_of_any_script_is_not_escaped_but_the_rest_of_a_binary_key_is(served, client):
+    client.mset({text: text for text in ORDINARY_TEXTS} | {"用户:".encode() + b"\xd7\x90\xff": "\u202e"})
     shown = {item["key"]: item["value"] for item in get(served, "/previews")["items"]}
-    assert shown == {text: text for text in ORDINARY_TEXTS} | {r"\xd7\x90\xff": r"\xe2\x80\xae"}
+    assert shown == {text: text for text in ORDINARY_TEXTS} | {r"用户:\xd7\x90\xff": r"\xe2\x80\xae"}
 
 
 def test_every_type_has_a_preview(served, client):
