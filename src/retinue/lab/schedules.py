@@ -30,6 +30,9 @@ Faults and repairs have only the target's own timeouts: one that was abandoned c
 REPAIRS = {Action.KILL: Action.START, Action.PAUSE: Action.RESUME, Action.ISOLATE: Action.HEAL}
 """The action that heals each fault."""
 
+SIGNALS = (Action.KILL, Action.PAUSE, Action.RESUME)
+"""The actions that need the node's process."""
+
 
 class Event(NamedTuple):
     """One action on one node, `at_ms` after the schedule began."""
@@ -223,6 +226,8 @@ class ActionRecord(msgspec.Struct, kw_only=True):
     node: str
     detail: str = ""
     """The error message, if the action failed."""
+    crashed: bool = False
+    """Whether the action failed because the node had ended by itself."""
     took_ms: float = 0.0
     """The time until the action had taken effect, or had failed."""
     caught_up_ms: float | None = None
@@ -248,6 +253,7 @@ class SchedulePlayer:
         """The records of the actions that this player has performed so far."""
         self.begun_ms = target.now_ms()
         self._faults = target.faults
+        self._nodes = target.nodes
         self._schedule = schedule
         self._due_repairs: list[tuple[Action, str]] = []
         self._now_ms = target.now_ms
@@ -256,6 +262,15 @@ class SchedulePlayer:
     def unrepaired(self) -> list[str]:
         """The nodes that may still have a fault."""
         return sorted({node for _, node in self._due_repairs})
+
+    @property
+    def crashed(self) -> list[str]:
+        """The nodes that have ended by themselves, even if the schedule has started them again."""
+        found = {record.node for record in self.records if record.crashed}
+        return [node for node in self._nodes if node in found or self._has_crashed(node)]
+
+    def _has_crashed(self, node: str) -> bool:
+        return (Action.START, node) not in self._due_repairs and not self._faults.is_running(node)
 
     async def play(self) -> AsyncGenerator[ActionRecord]:
         """Perform each action and yield its record. Ends with the schedule, with all but the `unrepaired` healed.
@@ -272,22 +287,28 @@ class SchedulePlayer:
 
     async def do(self, action: Action, node: str) -> ActionRecord:
         """Perform an action now. A failure is reported in the record."""
+        record = ActionRecord(at_ms=self._now_ms() - self.begun_ms, action=action, node=node)
+        record.crashed = action in SIGNALS and self._has_crashed(node)
+        record.detail = f"{node} had ended by itself." if record.crashed else await self._attempt(action, node)
+        record.took_ms = self._now_ms() - self.begun_ms - record.at_ms
+        if record.crashed or not record.detail:
+            self._due_repairs = [repair for repair in self._due_repairs if repair != (action, node)]
+        self.records.append(record)
+        return record
+
+    async def _attempt(self, action: Action, node: str) -> str:
+        """Perform an action, and return its error message; empty if it succeeded."""
         if action in REPAIRS:
             # Noted before the attempt, because even a failed action may have taken effect.
             self._due_repairs.append((REPAIRS[action], node))
-        record = ActionRecord(at_ms=self._now_ms() - self.begun_ms, action=action, node=node)
         try:
             async with asyncio.timeout(PROMOTION_TIMEOUT_S if action is Action.PROMOTE else None):
                 await self._faults.do(action, node)
         except TimeoutError:
-            record.detail = f"Timed out after {PROMOTION_TIMEOUT_S:g} s."
+            return f"Timed out after {PROMOTION_TIMEOUT_S:g} s."
         except RetinueError as error:
-            record.detail = error.detail
-        record.took_ms = self._now_ms() - self.begun_ms - record.at_ms
-        if not record.detail:
-            self._due_repairs = [repair for repair in self._due_repairs if repair != (action, node)]
-        self.records.append(record)
-        return record
+            return error.detail
+        return ""
 
     async def _wait_until(self, at_ms: float) -> None:
         due_ms = self.begun_ms + at_ms + sum(record.took_ms for record in self.records)

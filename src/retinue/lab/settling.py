@@ -148,11 +148,14 @@ async def leader_of(target: Target) -> str:
     return target.nodes[0]
 
 
-async def proven_leader(target: Target, key: str) -> str | None:
-    """The node that claims to lead, if it proves that by a strong read of `key`. A replaced leader cannot."""
+async def proven_leader(target: Target, key: str, candidates: Collection[str]) -> str | None:
+    """The node that claims to lead, unless one of the other `candidates` for leadership may have replaced it.
+
+    A strong read of `key` rules that out. It needs a quorum, so it is not demanded of the only candidate.
+    """
     with suppress(RetinueError):
         leader = await target.leader()
-        if leader and (await target.read(leader, key, level="strong")).responded:
+        if leader and ({*candidates} == {leader} or (await target.read(leader, key, level="strong")).responded):
             return leader
     return None
 

@@ -15,7 +15,7 @@ from retinue.lab.measuring import Plan, _record, _RunState, report
 from retinue.lab.reports.text import brief
 from retinue.lab.results import NO, UNDECIDED, YES
 from retinue.lab.schedules import Event, Schedule, SchedulePlayer
-from retinue.lab.settling import EQUAL, KEPT
+from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
 from retinue.lab.simulator.virtual_time import run_virtually
 from retinue.lab.targets.opening import Where
 from retinue.lab.targets.simulated import SimulatedTarget
@@ -53,6 +53,20 @@ class SilentSuccessor(Unreliable):
 
     async def leader(self):
         return "leader"
+
+
+class Crashing(Unreliable):
+    """A cluster in which follower5 ends by itself right after the first action of one kind."""
+
+    def __init__(self, after):
+        super().__init__()
+        self._after = after
+
+    async def do(self, action, node):
+        await super().do(action, node)
+        if action is self._after:
+            self._after = None
+            await super().do(Action.KILL, "follower5")
 
 
 def measured(target, **changes):
@@ -94,6 +108,7 @@ def test_a_failed_fault_or_repair_leaves_the_schedule_undecided(schedule, action
     run, summary = measured(Unreliable(failing={action}), schedule=schedule, settle_s=30)
     assert (answers(summary), summary.violations, summary.exit_code) == ({UNDECIDED}, [], EXIT_UNDECIDED)
     assert f"Undecided: {schedule}: The lab's action “{action.value} " in " ".join(brief(summary, []))
+    assert summary.verdicts[LINEARIZABLE].why == "A failed action or a busy machine leaves 1 schedule undecided."
     [failed] = [made for made in summary.tables if made.title == "Actions that failed"]
     assert failed.rows[0][-1].endswith("did not respond.")
     assert run.samples[0].longest_outage_ms < 5000, "the lab does not wait for a recovery that it has prevented"
@@ -110,8 +125,23 @@ def test_a_refused_promotion_leaves_nothing_undecided():
     assert "Actions that failed" in [made.title for made in summary.tables]
 
 
-def test_a_lost_write_is_reported_although_a_repair_failed():
-    _, summary = measured(Forgetful(failing={Action.START}), schedule="one-follower")
+@pytest.mark.parametrize(
+    ("schedule", "after"),
+    [("paused", Action.PAUSE), ("quorum-lost", Action.KILL), ("one-follower", Action.KILL)],
+    ids=["found by a pause", "found by a kill and started again", "found at the end"],
+)
+def test_a_node_that_ends_by_itself_is_a_violation_even_on_a_busy_machine(schedule, after, monkeypatch):
+    monkeypatch.setattr(contention, "BUSY_SLOWDOWN", 1)
+    target = Crashing(after)
+    target.virtual = False  # So the machine counts.
+    _, summary = measured(target, schedule=schedule, quorum=3)
+    assert (summary.undecided, summary.exit_code) == ([], EXIT_VIOLATION)
+    assert summary.violations[0] == f"{schedule}: follower5 ended by itself."
+
+
+@pytest.mark.parametrize("schedule", ["one-follower", "quorum-lost"])
+def test_a_lost_write_is_reported_although_a_repair_failed(schedule):
+    _, summary = measured(Forgetful(failing={Action.START}), schedule=schedule, quorum=3)
     assert (summary.verdicts[KEPT].answer, summary.verdicts[EQUAL].answer) == (NO, UNDECIDED)
     assert summary.exit_code == EXIT_VIOLATION
 
@@ -119,10 +149,13 @@ def test_a_lost_write_is_reported_although_a_repair_failed():
 def test_the_data_of_a_replaced_leader_proves_no_loss():
     run, summary = measured(SilentSuccessor(failing={Action.HEAL}), schedule="partition", duration_s=4)
     assert (run.samples[0].lost, summary.violations) == (None, [])
+    assert "No node could prove that it leads" in summary.verdicts[KEPT].why
 
 
-def test_replicas_that_differ_after_successful_repairs_are_a_violation():
-    _, summary = measured(Unreliable(ignored={Action.HEAL}), schedule="followers-cut-off", quorum=3)
+@pytest.mark.parametrize("settle_s", [2, 5], ids=["no promotion", "the leader is promoted again"])
+def test_replicas_that_differ_after_successful_repairs_are_a_violation(settle_s):
+    _, summary = measured(Unreliable(ignored={Action.HEAL}), schedule="followers-cut-off", quorum=3, settle_s=settle_s)
+    assert (summary.verdicts[EQUAL].answer, summary.verdicts[KEPT].answer) == (NO, YES)
     assert (summary.undecided, summary.exit_code) == ([], EXIT_VIOLATION)
 
 

@@ -4,7 +4,8 @@ Every schedule ends with the same checks: no acknowledged write is lost, the his
 are equal. It also measures the time until writes succeeded again.
 
 A schedule in which a fault or repair failed passes no check. It still fails those that the failure cannot explain: no
-fault excuses a lost write or a history that is not linearizable, but a fault that remains excuses a lack of recovery.
+fault excuses a lost write, a history that is not linearizable or a node that ends by itself, but a fault that remains
+excuses a lack of recovery.
 
 No faults are injected into a cluster that was not started for the experiment. It gets the same checks after the
 replication probe of `retinue check`, and after clients that read and write the same few keys.
@@ -341,7 +342,8 @@ class _Trial(ABC):
     def _doubt(self) -> str:
         """The sentences on why the trial can pass no check, and what to do; empty if it can."""
         # A promotion is a request that the cluster may refuse, and no check depends on its success.
-        failed = [record for record in self.records if record.detail and record.action is not Action.PROMOTE]
+        actions = [record for record in self.records if record.action is not Action.PROMOTE]
+        failed = [record for record in actions if record.detail and not record.crashed]
         if not failed:
             return self.excuse
         first, *others = failed
@@ -356,6 +358,7 @@ class _FaultTrial(_Trial):
     def __init__(self, target: Target, leader: str, prefix: str, settings: FaultsSettings, schedule: Schedule) -> None:
         super().__init__(target, leader, prefix, settings, schedule.name, schedule.quorum)
         self._schedule = schedule
+        self._first_leader = leader
         self._ended = False
         self._background: list[asyncio.Task[None]] = []
 
@@ -389,7 +392,7 @@ class _FaultTrial(_Trial):
         self._load_ended_ms = self._target.now_ms()
         run.at(0.9, "comparing replicas")
         settled = await self._settle(0 if player.unrepaired else settings.settle_s * 1000)
-        self._judge(settled, player.unrepaired, 1 if self._target.virtual else meter.read(), has_stalled=has_stalled)
+        self._judge(settled, player, 1 if self._target.virtual else meter.read(), has_stalled=has_stalled)
 
     async def _settle(self, timeout_ms: float) -> Settled:
         """Wait until the replicas are equal. If they differ, only the data of a proven leader is the final state."""
@@ -397,30 +400,33 @@ class _FaultTrial(_Trial):
         settled = await settle(self._target, poller, timeout_ms=timeout_ms)
         if settled.equal:
             return settled
-        leader = await proven_leader(self._target, self._keys[0])
+        # Elections are off wherever the lab injects faults. A promotion that failed may still have taken effect.
+        promoted = [record.node for record in self.records if record.action is Action.PROMOTE]
+        leader = await proven_leader(self._target, self._keys[0], [self._first_leader, *promoted])
         await poller.poll()
         return poller.settled(leader or "", settled.waited_ms)
 
-    def _judge(self, settled: Settled, unrepaired: Sequence[str], slowdown: float, *, has_stalled: bool) -> None:
+    def _judge(self, settled: Settled, player: SchedulePlayer, slowdown: float, *, has_stalled: bool) -> None:
         """Check the history, and the recovery unless an unrepaired fault or a busy machine may have hindered it."""
-        timeout = f"{self._settings.settle_s:g} s"
+        timeout, unrepaired = f"{self._settings.settle_s:g} s", player.unrepaired
+        crashes = [f"{node} ended by itself" for node in player.crashed]
         lapses = [f"no write was committed within {timeout} after everything was healed"] if has_stalled else []
         lapses += [
             f"{node} does not respond after all faults were healed: {why.rstrip('.')}"
             for node, why in settled.silent.items()
         ]
         if not settled.leader and not lapses:
-            lapses.append("no node leads after all faults were healed")
+            lapses.append("no node could prove that it leads after all faults were healed")
         if unrepaired:
             self.excuse = f"A fault may have remained on {listed(unrepaired)}, so recovery is not judged. {RUN_AGAIN}"
-        elif (lapses or not settled.equal) and (busy := why_busy(slowdown)):
+        elif (lapses or not settled.equal) and not crashes and (busy := why_busy(slowdown)):
             self.excuse = f"The cluster did not recover within {timeout}, but {busy}. {MEASURE_AGAIN}"
         if self.excuse:
             lapses, settled = [], msgspec.structs.replace(settled, differences={})
         moved = any(record.action is Action.PROMOTE for record in self.records)
         known = known_from(self.observed.history, settled, self._quorum)
         nodes = [node_facts(node, found, known) for node, found in settled.differences.items()]
-        self._end(settled, STRONG_ONLY if moved else AT_LEADER, nodes, lapses)
+        self._end(settled, STRONG_ONLY if moved else AT_LEADER, nodes, crashes + lapses)
 
     async def _client(self, number: int) -> None:
         observed = self.observed

@@ -271,8 +271,8 @@ def _tables(results: Sequence[TrialResult], defects: Sequence[NamedDefect]) -> l
         table(
             "Actions that failed",
             _failed_actions(results),
-            "A failed fault or repair leaves its schedule undecided. A failed promotion does not: a node may refuse "
-            "it, or be down, and no check depends on it.",
+            "A failed fault or repair leaves its schedule undecided, unless the node had ended by itself, which is a "
+            "violation. A failed promotion does not: a node may refuse it, or be down, and no check depends on it.",
             keys=2,
         ),
         table("Keys on which followers differ from the leader for good", _differences(results)),
@@ -380,8 +380,9 @@ def _verdicts(results: Sequence[TrialResult], violated: bool) -> dict[str, Verdi
     aborted = len(results) - len(endings)
     unjudged = f" {counted(aborted, 'schedule')} ended early and had no verdict." if aborted else ""
     silent = sum(not ending.compared for ending in endings)
-    unread = f" The leader could not be read after {counted(silent, 'schedule')}." if silent else ""
     unstopped = " No node was stopped." if results[0].schedule == NO_FAULTS else ""
+    no_leader = "The leader could not be read" if unstopped else "No node could prove that it leads"
+    unread = f" {no_leader} after {counted(silent, 'schedule')}." if silent else ""
     doubted = sum(bool(result.doubt) for result in results if result.ending)
     failed = f" A failed action or a busy machine leaves {counted(doubted, 'schedule')} undecided." if doubted else ""
     checked = [result.committed for result in results if result.lost is not None]
@@ -394,10 +395,11 @@ def _verdicts(results: Sequence[TrialResult], violated: bool) -> dict[str, Verdi
     if equal[UNDECIDED] == len(results):
         equality = "No schedule shows whether all nodes end up equal."
     order = all_of(result.answer(LINEARIZABLE) for result in results)
+    gave_up = f" The search for an order gave up on {counted(undecided, 'key')}." if undecided else ""
     orders = {
         YES: f"The history of {counted(operations, 'operation')} is linearizable.",
         NO: "The history is not linearizable.",
-        UNDECIDED: f"Linearizability is undecided for {counted(undecided, 'key') if undecided else 'this run'}.",
+        UNDECIDED: f"{gave_up}{unjudged}{failed}".strip(),
     }
     found = {
         KEPT: Verdict(

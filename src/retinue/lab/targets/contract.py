@@ -106,6 +106,9 @@ class FaultControl(Protocol):
     async def do(self, action: Action, node: str) -> None:
         """Perform any action but `WIPE` on a node. A started node may not serve yet when this returns."""
 
+    def is_running(self, node: str) -> bool:
+        """Whether the node's process exists, even if paused."""
+
 
 class Target(ABC):
     """A cluster as its clients see it.

@@ -270,6 +270,10 @@ class StartedCluster(RunningCluster):
         else:
             await asyncio.get_running_loop().run_in_executor(self._worker, self._cluster.perform, action, node)
 
+    def is_running(self, node: str) -> bool:
+        """Whether the node's process exists, even if paused."""
+        return self._cluster.running(node)
+
 
 @asynccontextmanager
 async def opened(cluster: Cluster, worker: ThreadPoolExecutor, seed: int = 0) -> AsyncIterator[StartedCluster]:

@@ -283,6 +283,10 @@ class SimulatedTarget(Target):
             Action.HEAL: cluster.heal,
         }[action](node)
 
+    def is_running(self, node: str) -> bool:
+        """Whether the node is up, even if paused."""
+        return self._cluster.nodes[node].up
+
     async def _promote(self, node: str) -> None:
         deadline = self.now_ms() + PROMOTE_TIMEOUT_MS
         result = await self._request(
