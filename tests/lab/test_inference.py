@@ -1,4 +1,4 @@
-"""Verdicts on theory: short delays and a busy machine refute nothing."""
+"""Verdicts on theory: neither a cluster's own work beside short delays nor a busy machine refutes one."""
 
 import msgspec
 import numpy as np
@@ -37,10 +37,13 @@ def with_stalls(stall_ms):
         (SHORT, lambda ms: ms + 1, (UNDECIDED, UNDECIDED), "too short"),
         (SHORT, with_stalls(3), (UNDECIDED, UNDECIDED), "too short"),
         (SHORT, with_stalls(40), (UNDECIDED, UNDECIDED), "too short"),
+        (SHORT, with_stalls(2000), (NO, UNDECIDED), "680 ms slower"),
+        ({"max_delay_ms": 90.0}, lambda ms: ms + 2000, (NO, YES), "2,000 ms slower"),
+        ({"max_delay_ms": 90.0}, with_stalls(2000), (NO, NO), "680 ms slower"),
         ({"min_delay_ms": 500.0, "max_delay_ms": 501.0}, with_stalls(3), (YES, UNDECIDED), "matches"),
     ],
 )
-def test_only_long_delays_on_an_idle_machine_show_a_slow_cluster(changes, distort, answers, why):
+def test_a_cluster_is_slow_only_if_neither_its_own_work_nor_the_machine_explains_it(changes, distort, answers, why):
     verdicts = summary_with(changes, distort).verdicts
     assert (verdicts["latency_as_theory"].answer, verdicts["latencies_follow_the_law"].answer) == answers
     assert why in verdicts["latency_as_theory"].why
@@ -54,14 +57,25 @@ def test_the_right_shape_at_a_wrong_mean_claims_only_the_shape():
     )
 
 
-@pytest.mark.parametrize(("changes", "is_blamed"), [({}, True), (BUSY, False), (SHORT, False)])
-def test_a_server_is_blamed_for_slow_writes_only_if_nothing_else_explains_them(changes, is_blamed):
-    assert ("Fix:" in summary_with(changes, lambda ms: ms + 2000).analyses[0].text) == is_blamed
+@pytest.mark.parametrize(
+    ("changes", "added_ms", "is_blamed"),
+    [
+        ({}, 2000, True),
+        (BUSY, 2000, False),
+        (SHORT, 40, False),
+        (SHORT, 2000, True),
+        ({"max_delay_ms": 62.0}, 49, False),
+        ({"max_delay_ms": 90.0}, 2000, True),
+    ],
+)
+def test_a_server_is_blamed_for_slow_writes_only_if_nothing_else_explains_them(changes, added_ms, is_blamed):
+    summary = summary_with(changes, lambda ms: ms + added_ms)
+    assert ("Fix:" in summary.analyses[0].text) == (summary.verdicts["latency_as_theory"].answer == NO) == is_blamed
 
 
-@pytest.mark.parametrize(("changes", "answer"), [({}, NO), (BUSY, UNDECIDED), (SHORT, UNDECIDED)])
-def test_the_other_theories_follow_the_same_rule(changes, answer):
-    slow = OrderingSample(in_order=True, rate_per_s=10, sent_ms=0, latency_ms=5000, version=1, acknowledged=True)
+@pytest.mark.parametrize(("changes", "ms", "answer"), [({}, 5000, NO), (BUSY, 5000, UNDECIDED), (SHORT, 40, UNDECIDED)])
+def test_the_other_theories_follow_the_same_rule(changes, ms, answer):
+    slow = OrderingSample(in_order=True, rate_per_s=10, sent_ms=0, latency_ms=ms, version=1, acknowledged=True)
     summary = Ordering().report(OrderingSettings(**changes), [slow] * 100).summary
     assert summary.verdicts["latency_as_theory"].answer == answer
     stale = ReadSample(

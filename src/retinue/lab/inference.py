@@ -26,7 +26,7 @@ TOLERANCE_SHARE = 0.03
 STANDARD_ERRORS = 3.0
 
 # A healthy cluster's own work can take tens of ms, and vary by several. So delays with a smaller mean, or a smaller
-# standard deviation, can confirm theory but not refute it.
+# standard deviation, refute theory only if the writes are slower by more than such work takes.
 SHORT_DELAY_MS = 50.0
 SMALL_SPREAD_MS = 10.0
 
@@ -62,6 +62,11 @@ def allowed_ms(theory_ms: float, standard_error_ms: float) -> float:
     return STANDARD_ERRORS * standard_error_ms + max(TOLERANCE_MS, TOLERANCE_SHARE * theory_ms)
 
 
+def is_too_short(expected_ms: float, mean_ms: float) -> bool:
+    """Whether the delays, and what a mean latency exceeds them by, are both too short to tell from a cluster's work."""
+    return max(expected_ms, mean_ms - expected_ms) < SHORT_DELAY_MS
+
+
 class MeanLatency(NamedTuple):
     """A measured mean latency, the mean that theory expects, and the tolerance between them."""
 
@@ -80,12 +85,17 @@ class MeanLatency(NamedTuple):
         return self.mean_ms - self.expected_ms
 
     @property
+    def is_short(self) -> bool:
+        """Whether the cluster's own work may explain an excess over theory."""
+        return is_too_short(self.expected_ms, self.mean_ms)
+
+    @property
     def agrees(self) -> bool | None:
         """Whether the mean matches theory; `None` if that cannot be told. Overhead never makes a write faster."""
         if abs(self.slower_ms) <= self.tolerance_ms:
             # With a tolerance as large as the theory, zero latency and twice the theory would both pass.
             return None if self.tolerance_ms >= self.expected_ms else True
-        return None if self.slower_ms > 0 and self.expected_ms < SHORT_DELAY_MS else False
+        return None if self.slower_ms > 0 and self.is_short else False
 
 
 def latency_verdict(means: Sequence[MeanLatency], slowdown: float) -> Verdict:
@@ -105,7 +115,7 @@ def latency_verdict(means: Sequence[MeanLatency], slowdown: float) -> Verdict:
 
 def _why_undecided(means: Sequence[MeanLatency]) -> str:
     """Why the latencies that have these means decide nothing, and what to do."""
-    return TOO_SHORT if any(mean.expected_ms < SHORT_DELAY_MS for mean in means) else TOO_FEW
+    return TOO_SHORT if any(mean.is_short for mean in means) else TOO_FEW
 
 
 def fit_p_value(latencies_ms: Sequence[float] | Array, dist: Any) -> float:
@@ -155,12 +165,11 @@ class Fit(NamedTuple):
     @property
     def agrees(self) -> bool | None:
         """Whether the latencies have the predicted shape; `None` if that cannot be told."""
-        is_short = self.mean.expected_ms < SHORT_DELAY_MS
-        if math.isnan(self.p_value) or (is_short and self.mean.agrees is None):
+        if math.isnan(self.p_value) or (self.mean.is_short and self.mean.agrees is None):
             return None
         if self.p_value >= REJECTION_LEVEL:
             return True
-        return None if is_short or self.is_narrow else False
+        return None if self.mean.is_short or self.is_narrow else False
 
 
 def fit_verdict(fits: Sequence[Fit], slowdown: float) -> Verdict:

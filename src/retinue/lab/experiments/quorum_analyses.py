@@ -10,7 +10,7 @@ from retinue.lab.contention import why_busy
 from retinue.lab.experiments.quorum_answers import latency_answer, replicas_answer
 from retinue.lab.experiments.quorum_samples import BEHIND, DIVERGED, QuorumSettings
 from retinue.lab.histories.diagnosis import counted, slower_than_all
-from retinue.lab.inference import SHORT_DELAY_MS
+from retinue.lab.inference import is_too_short
 from retinue.lab.options import Delivery
 from retinue.lab.reports.phrases import ends, listed
 from retinue.lab.results import Row, Verdict
@@ -76,7 +76,8 @@ def _likely_cause(settings: QuorumSettings, rows: Sequence[Row]) -> list[str]:
     for row in rows:
         theory = settings.theory(settings.followers, row["pieces/s"])
         slowest_ms = settings.longest_delay_ms() if theory is None else theory.mean()
-        if slowest_ms >= SHORT_DELAY_MS and math.isnan(row["overhead p50 (ms)"]):
+        is_short = is_too_short(row["expected (ms)"] or slowest_ms, row["mean (ms)"])
+        if settings.conditions.delayed and not is_short and math.isnan(row["overhead p50 (ms)"]):
             fault = slower_than_all(row["quorum"], row["mean (ms)"] - row["mean ± (ms)"], slowest_ms)
             if fault is not None:
                 return [f"{fault.name.capitalize()}: {fault.seen}. Likely {fault.cause}. Fix: {fault.cure}."]
