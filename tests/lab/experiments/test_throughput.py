@@ -189,8 +189,8 @@ def test_the_summary_has_the_highest_rates_first() -> None:
     assert answers == {"requests_answered": NO, "generator_had_reserves": YES}
     busy = Throughput().report(SETTINGS, [measurement(client_cpu=0.95)]).summary
     assert busy.verdicts["generator_had_reserves"].answer == NO
-    starved = Throughput().report(msgspec.structs.replace(SETTINGS, slowdown=12), [measurement(client_cpu=0.1)]).summary
-    assert starved.verdicts["generator_had_reserves"].answer == "undecided"
+    loaded = Throughput().report(msgspec.structs.replace(SETTINGS, slowdown=12), [measurement(client_cpu=0.1)]).summary
+    assert loaded.verdicts["generator_had_reserves"].answer == YES, "the experiment loads the machine on purpose"
 
 
 def test_the_answers_have_the_highest_rates_and_the_failures() -> None:

@@ -67,6 +67,11 @@ def test_a_comparison_names_a_busy_machine() -> None:
     assert comparison.conclusion(means("A", 100.0), busy).endswith(", but the machine was busy in B.")
 
 
+@pytest.mark.parametrize("experiment", ["throughput", "faults"])
+def test_the_load_of_an_experiment_is_no_busy_machine(experiment: str) -> None:
+    assert means("B", 400.0, experiment=experiment, settings={"slowdown": 12}).flaw == ""
+
+
 @pytest.mark.parametrize(
     ("means_ms", "conclusion"),
     [

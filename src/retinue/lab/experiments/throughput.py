@@ -22,7 +22,6 @@ from msgspec import Meta
 from retinue.client.redis_connection import RedisConnection
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError
-from retinue.lab.contention import MEASURE_AGAIN, why_busy
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, simulate_network
 from retinue.lab.experiments.restarts import switch_quorum
 from retinue.lab.experiments.throughput_answers import explain_latencies, explain_rates
@@ -32,7 +31,6 @@ from retinue.lab.options import SeveralQuorums, some_quorums
 from retinue.lab.reports.figures import Panel, PlotSeries, plot, points
 from retinue.lab.results import (
     NO,
-    UNDECIDED,
     YES,
     Analysis,
     Latency,
@@ -279,7 +277,7 @@ def _summary(
     where = "on virtual time" if virtual else "in memory" if settings.memory else "synced to disk"
     if settings.other_server:
         where = settings.delays
-    verdicts = _verdicts(samples, virtual, settings.slowdown)
+    verdicts = _verdicts(samples, virtual)
     tables = [
         table(
             f"Highest rates: {counted(settings.followers, 'follower')}, {where}",
@@ -400,7 +398,7 @@ def _row(sample: LoadSample) -> Row:
     }
 
 
-def _verdicts(samples: Sequence[LoadSample], virtual: bool, slowdown: float) -> dict[str, Verdict]:
+def _verdicts(samples: Sequence[LoadSample], virtual: bool) -> dict[str, Verdict]:
     failures, succeeded = sum(sample.failures for sample in samples), sum(sample.count for sample in samples)
     verdicts = {"requests_answered": all_succeeded(succeeded, succeeded + failures, "requests succeeded")}
     if not virtual:
@@ -408,8 +406,6 @@ def _verdicts(samples: Sequence[LoadSample], virtual: bool, slowdown: float) -> 
         why = f"The load generator used up to {100 * busiest:.0f} % of one processor"
         if busiest >= BUSY:
             verdicts["generator_had_reserves"] = Verdict(NO, f"{why}: it was probably the bottleneck, not the cluster.")
-        elif busy := why_busy(slowdown):
-            verdicts["generator_had_reserves"] = Verdict(UNDECIDED, f"{why}, but {busy}. {MEASURE_AGAIN}")
         else:
             verdicts["generator_had_reserves"] = Verdict(YES, f"{why}.")
     return verdicts

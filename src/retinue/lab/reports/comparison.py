@@ -47,6 +47,9 @@ MAIN_FIGURES = {
 FAILURES = ("writes_acknowledged", "requests_answered")
 """The names of the verdicts that are `NO` if requests have failed, which a run's measurements then leave out."""
 
+SELF_LOADING = ("throughput", "faults")
+"""The experiments whose own cluster competes with the lab for the cores, so that a slowdown shows no other load."""
+
 
 class Compared(NamedTuple):
     """A run to compare: its label ("A" or "B"), its folder, its record."""
@@ -84,7 +87,7 @@ class Compared(NamedTuple):
             return f"{self.label} is not complete"
         if any(verdict.answer == NO for name, verdict in summary.verdicts.items() if name in FAILURES):
             return f"requests failed in {self.label}"
-        if why_busy(self.record.settings.get("slowdown", 1)):
+        if self.record.experiment not in SELF_LOADING and why_busy(self.record.settings.get("slowdown", 1)):
             return f"the machine was busy in {self.label}"
         return ""
 
