@@ -13,13 +13,14 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import msgspec
 import pytest
 
 from retinue import cli
 from retinue.cluster.local.cluster import Cluster
 from retinue.errors import EXIT_DONE, EXIT_VIOLATION
-from retinue.lab.contention import BUSY_SLOWDOWN
 from retinue.lab.experiments.contract import Report
+from retinue.lab.experiments.legacy import restore
 from retinue.lab.experiments.quorum import Quorum, QuorumSample, QuorumSettings
 from retinue.lab.measuring import Plan, measure
 from retinue.lab.reports import folder as folders
@@ -58,9 +59,15 @@ def answers(record: Any) -> dict[str, str]:
     return {name: verdict["answer"] for name, verdict in record["summary"]["verdicts"].items()}
 
 
-def refuted(folder: Path) -> str:
-    """The answer to a theory that a run on real servers has missed. It depends on what else the machine was doing."""
-    return "undecided" if saved(folder)["settings"]["slowdown"] >= BUSY_SLOWDOWN else "no"
+def answers_if_idle(folder: Path) -> dict[str, str]:
+    """The answers that a run's samples get on an idle machine. Its own may differ only by naming a busy machine."""
+    experiment, settings, samples = restore(folders.read_record(folder))
+    idle = experiment.report(msgspec.structs.replace(settings, slowdown=1), samples).summary.verdicts
+    for name, verdict in saved(folder)["summary"]["verdicts"].items():
+        if verdict["answer"] != idle[name].answer:
+            assert verdict["answer"] == "undecided"
+            assert "the machine was so busy" in verdict["why"]
+    return {name: verdict.answer for name, verdict in idle.items()}
 
 
 @pytest.fixture(scope="module")
@@ -128,7 +135,7 @@ def test_a_cluster_that_responds_300_ms_late_is_reported(
     with proxy(cluster.url("leader"), delay_ms=300) as url:
         folder = new_run(tmp_path, "quorum", "--url", url, *options)
     verdict, table = (saved(folder)["summary"][part] for part in ("verdicts", "tables"))
-    assert verdict["latency_as_theory"]["answer"] == refuted(folder)
+    assert answers_if_idle(folder)["latency_as_theory"] == "no"
     assert verdict["latency_as_theory"]["why"] in html.unescape((folder / "report.html").read_text())
     row = dict(zip(table[0]["columns"], table[0]["rows"][0], strict=True))
     assert row["mean (ms)"] - row["expected (ms)"] > 240
@@ -145,7 +152,7 @@ def test_late_and_missing_responses_show_over_links_of_both_kinds(cluster: Clust
     options = ["--quorum=2", "--rates=400", "--duration-s=0.1", "--max-delay-ms=400"]
     with proxy(cluster.url("leader"), delay_ms=300) as url:
         folder = new_run(tmp_path, "ordering", "--url", url, *options)
-    assert answers(saved(folder)) == {"writes_acknowledged": "no", "latency_as_theory": refuted(folder)}
+    assert answers_if_idle(folder) == {"writes_acknowledged": "no", "latency_as_theory": "no"}
 
 
 @pytest.mark.slow
@@ -230,8 +237,7 @@ def bad_server(fates: str) -> Iterator[list[str]]:
 def test_a_bad_server_fails_its_verdicts(bad: Bad, tmp_path: Path) -> None:
     with bad_server(bad.fates) as where:
         folder = new_run(tmp_path, bad.experiment, *where, *QUICK[bad.experiment])
-    timed = {name: refuted(folder) for name in ("latencies_follow_the_law", "stale_as_theory") if name in bad.answers}
-    assert answers(saved(folder)).items() >= (bad.answers | timed).items()
+    assert answers_if_idle(folder).items() >= bad.answers.items()
 
 
 def test_every_verdict_has_a_system_that_deserves_a_no() -> None:
