@@ -82,9 +82,7 @@ def judge_early_responses(subject: Subject, writes: Sequence[Acknowledged], quor
         )
         is_one_short = 0 < min(write.copies for write in writes) == quorum - 1
         defect = defects.LEADER_COUNTED if is_one_short else defects.SUCCESS_WITHOUT_QUORUM
-        return subject.found(
-            defect, evidence, _grid(subject.followers, short[:SHOWN_WRITES]), recipes.early_response(quorum)
-        )
+        return subject.found(defect, evidence, _grid(subject.followers, short), recipes.early_response(quorum))
     why = f"quorum {quorum}: {early} of {len(writes)} writes had too few copies right after their acknowledgement. "
     why += "Either the leader does not wait for its quorum, or "
     if len(subject.followers) >= EXERCISE_FOLLOWERS:
@@ -103,4 +101,5 @@ def _grid(followers: Sequence[str], writes: Sequence[Acknowledged]) -> Grid:
         node: [("A", "good") if node in write.holders else ("none", "bad") for write in writes] for node in followers
     }
     columns = [f"key {number}" for number in range(1, len(writes) + 1)]
-    return Grid("Writes with too few copies, right after their acknowledgement.", columns, rows)
+    caption = "Writes with too few copies, right after their acknowledgement."
+    return Grid(caption, columns, rows).last(SHOWN_WRITES, "writes")

@@ -41,8 +41,9 @@ def _tally(subject: Subject) -> str:
 
 def statuses(puts: Sequence[Put]) -> Grid:
     """A grid for the report, with the HTTP status of each of the last `SHOWN_WRITES` of these failed writes."""
-    row: list[tuple[str, Tone]] = [(str(put.written.status or "none"), "bad") for put in puts[-SHOWN_WRITES:]]
-    return Grid("The status of each failed write.", [f"write {n}" for n in range(1, len(row) + 1)], {"leader": row})
+    row: list[tuple[str, Tone]] = [(str(put.written.status or "none"), "bad") for put in puts]
+    columns = [f"write {number}" for number in range(1, len(row) + 1)]
+    return Grid("The status of each failed write.", columns, {"leader": row}).last(SHOWN_WRITES, "writes")
 
 
 async def probe_failed_writes(subject: Subject, longest_ms: float, *, has_raced: bool) -> None:

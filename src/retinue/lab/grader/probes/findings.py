@@ -34,6 +34,13 @@ class Grid(msgspec.Struct, tag=True):
     columns: list[str]
     rows: dict[str, list[tuple[str, Tone]]]
 
+    def last(self, most: int, plural: str) -> Grid:
+        """The grid with only its last `most` columns, and a note on that. `plural` names what the columns are."""
+        if len(self.columns) <= most:
+            return self
+        caption = f"{self.caption} These are the last {most} of {len(self.columns)} {plural}."
+        return Grid(caption, self.columns[-most:], {node: row[-most:] for node, row in self.rows.items()})
+
 
 class Mark(msgspec.Struct):
     """An event on a timeline: a dot, or a bar for a response."""

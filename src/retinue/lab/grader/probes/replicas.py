@@ -9,7 +9,6 @@ from retinue.lab.grader.probes import defects, recipes
 from retinue.lab.grader.probes.delays import SingleWrites
 from retinue.lab.grader.probes.findings import CURE_LOST_SENDS, RUN_AGAIN, Grid, ProbeOutcome, Tone
 from retinue.lab.grader.probes.subject import WRITE_TIMEOUT_MS, Put, Subject
-from retinue.lab.histories.diagnosis import counted
 from retinue.lab.histories.replicas import Difference, Settled
 from retinue.lab.observed import Observed
 from retinue.lab.replication import CONCURRENCY, FEWEST_KEYS, KeyKind, ReplicationProbe, copies
@@ -168,14 +167,19 @@ async def _judge_single_losses(subject: Subject, writes: SingleWrites, quiet_ms:
         rows: dict[str, list[tuple[str, Tone]]] = {
             node: [("none", "bad") if has is False else ("A", "good") for has in row] for node, row in held.items()
         }
-        caption = "Keys that were written once."
-        if others := len(writes.writes) - len(lossy):
-            caption += f" Not shown: {counted(others, 'key')} of which no copy is known to be lost."
+        caption = _caption_of_losses(len(writes.writes) - len(lossy))
         picture = Grid(caption, [f"key {n}" for n in range(1, len(lossy) + 1)], rows)
         subject.found(defects.LOST_SENDS, evidence, picture, recipes.LOST_SENDS)
     elif short:
         subject.doubt(defects.LOST_SENDS, f"{short} of {len(writes.writes)} single writes lack a copy", _TIMEOUTS)
     return short
+
+
+def _caption_of_losses(others: int) -> str:
+    """The caption of a grid of single writes that leaves out so many `others`."""
+    notes = {0: "", 1: " The other key is not shown: it is not known to lack a copy."}
+    note = notes.get(others, f" The other {others} keys are not shown: none is known to lack a copy.")
+    return f"Keys that were written once.{note}"
 
 
 def _judge_sends(subject: Subject, probe: ReplicationProbe, settled: Settled, doubt: Doubt | None) -> bool:
@@ -297,9 +301,7 @@ def _judge_resurrection(subject: Subject, probe: ReplicationProbe, settled: Sett
 
 def _grid(settled: Settled, keys: Sequence[str], caption: str) -> Grid:
     """The values of these keys on each node, as letters."""
-    if len(keys) > SHOWN_KEYS:
-        caption += f" These are the last {SHOWN_KEYS} of {len(keys)} keys."
-    keys, leading = keys[-SHOWN_KEYS:], settled.dumps[settled.leader]
+    leading = settled.dumps[settled.leader]
     values = {key: [*dict.fromkeys(dump[key] for dump in settled.dumps.values() if key in dump)] for key in keys}
     rows = {}
     for node, dump in settled.dumps.items():
@@ -309,7 +311,7 @@ def _grid(settled: Settled, keys: Sequence[str], caption: str) -> Grid:
             tone: Tone = "good" if dump.get(key) == leading.get(key) else "bad"
             row.append((text, "neutral" if node == settled.leader else tone))
         rows[node] = row
-    return Grid(caption, [f"key {number}" for number in range(1, len(keys) + 1)], rows)
+    return Grid(caption, [f"key {number}" for number in range(1, len(keys) + 1)], rows).last(SHOWN_KEYS, "keys")
 
 
 def doubt_losses_under_load(subject: Subject, probe: ReplicationProbe, single_losses: int, longest_ms: float) -> None:
