@@ -55,7 +55,11 @@ class Ticks:
         self._count(tick)
         self._last, self._config = tick, tick.config
         nodes = self._states(tick.nodes)
-        return self._merged(msgspec.structs.replace(tick, nodes=nodes, trouble=trouble_of_leader(nodes, tick.config)))
+        # Until the leader has noticed a fault, its latencies belong neither to the old followers nor to the new ones.
+        has_noticed = [node.counts for node in nodes] == [node.counts for node in tick.nodes]
+        took = tick.took if has_noticed else Latencies(0, [])
+        trouble = trouble_of_leader(nodes, tick.config)
+        return self._merged(msgspec.structs.replace(tick, nodes=nodes, took=took, trouble=trouble))
 
     def add_acknowledged(self, write: WriteEvent) -> None:
         """Count a traced write that was acknowledged, in case its leader sends no further tick."""
