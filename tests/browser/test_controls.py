@@ -36,7 +36,7 @@ def test_a_locked_control_says_why(files, open_page):
     reader.reads("Then the room burns")
     expect(reader.page.locator("#delay-says")).to_have_text("800 to 1000 ms (follower 1: 5 to 20 ms).")
     reader.page.keyboard.press("w")
-    expect(reader.page.locator("#toast")).to_contain_text("A story sets its own rules")
+    expect(reader.page.locator("#toast")).to_contain_text("The story sets the rules")
 
 
 def test_a_control_makes_a_paused_page_go_live(player):

@@ -29,7 +29,8 @@ export class Rules {
 
   members(count) {
     const { allowed: can, showsOwn } = this.app;
-    this.whyLocked = showsOwn ? "The page only shows your cluster. Change it with retinue config." : "A story sets its own rules. Begin Free play to set yours.";
+    const inPractice = document.body.classList.contains("plays-freely") ? "Free play is not running." : "The story sets the rules. In Free play, you do.";
+    this.whyLocked = showsOwn ? "The page only shows your cluster. Change it with retinue config." : inPractice;
     Object.assign($("why-disabled"), { textContent: this.whyLocked, hidden: can.includes("config") });
     $("load").closest(".rule").hidden = showsOwn;
     $("lost").parentElement.hidden = showsOwn; // only writes of the picture are checked on a new leader
