@@ -33,6 +33,16 @@ def test_versions_that_are_decided_are_not_listed_one_by_one() -> None:
     assert progress.acknowledge([], 1_000_000_000_000, 999_999_999_998) == [999_999_999_999, 1_000_000_000_000]
 
 
+@pytest.mark.parametrize(("node_id", "has_reported"), [("disk.1", True), ("disk.2", False)])
+def test_a_followers_report_holds_until_it_has_another_disk(node_id: str, has_reported: bool) -> None:
+    progress = Progress("f")
+    progress.restart("disk.1")
+    assert not progress.has_reported
+    progress.acknowledge([], 3, 0)
+    progress.restart(node_id)
+    assert progress.has_reported == has_reported
+
+
 @pytest.mark.parametrize(("node_id", "kept"), [("disk.1", (3, {5}, 7, True)), ("disk.2", (0, set(), None, False))])
 def test_a_new_link_keeps_what_the_same_disk_has_acknowledged(node_id: str, kept: tuple[object, ...]) -> None:
     progress = Progress("f")
