@@ -241,7 +241,7 @@ def test_the_page_and_sentinel_follow_a_change(operate):
             retinue("member", "remove", "follower1")
             names = ["leader", "follower2", "follower3"]
             page.until(lambda hello: [each["name"] for each in hello["members"]] == names, "hello")
-            tick = page.until(lambda tick: all(node.get("pid") for node in tick["nodes"]))
+            tick = page.until(lambda tick: "holds" in tick and all(node.get("pid") for node in tick["nodes"]))
             assert list(states(tick)) == names
             assert list(tick["holds"]) == names[1:]
             for node in names:
