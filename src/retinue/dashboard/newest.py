@@ -1,7 +1,7 @@
 """The rules that decide who leads, which node has the newest data, and how another node's copy of a key relates to it.
 
-They compare logs, and not the versions of one key: a key that was deleted has no version, and a write that was never
-saved may have the highest. docs/internals/protocol.md has the terms.
+Data is compared by the logs, and not by the versions of one key: a key that was deleted has no version, and a write
+that was never saved may have the highest. docs/internals/protocol.md has the terms.
 """
 
 from collections.abc import Mapping, Sequence

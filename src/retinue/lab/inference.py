@@ -91,7 +91,7 @@ class MeanLatency(NamedTuple):
 
     @property
     def agrees(self) -> bool | None:
-        """Whether the mean matches theory; `None` if that cannot be told. Overhead never makes a write faster."""
+        """Whether the mean matches theory; `None` if that is undecided. Overhead never makes a write faster."""
         if abs(self.slower_ms) <= self.tolerance_ms:
             # With a tolerance as large as the theory, zero latency and twice the theory would both pass.
             return None if self.tolerance_ms >= self.expected_ms else True
@@ -164,7 +164,7 @@ class Fit(NamedTuple):
 
     @property
     def agrees(self) -> bool | None:
-        """Whether the latencies have the predicted shape; `None` if that cannot be told."""
+        """Whether the latencies have the predicted shape; `None` if that is undecided."""
         if math.isnan(self.p_value) or (self.mean.is_short and self.mean.agrees is None):
             return None
         if self.p_value >= REJECTION_LEVEL:

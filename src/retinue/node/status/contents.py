@@ -36,7 +36,7 @@ _READ_BYTES = 1 << 20
 """A page ends early once its cells are this large, because each of them is read whole for its checksum."""
 
 _CHECKED_JSON_BYTES = 1 << 20
-"""A longer string is shown as plain text, because each page would have to check all of it for being JSON."""
+"""A longer string is shown as plain text, because every page of it would have to parse the whole string."""
 
 _INDEX_BITS = 32
 """How many low bits of a row's position are an index, which numbers the rows that have the same high bits."""
