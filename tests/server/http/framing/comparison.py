@@ -2,7 +2,7 @@
 
 from retinue.lab.simulator.virtual_time import run_virtually
 from tests.server.http.framing.application import PARTS, Recorder
-from tests.server.http.framing.differences import LIMIT_BYTES
+from tests.server.http.framing.differences import BARE_LF, LIMIT_BYTES
 from tests.server.http.framing.network import Pace, converse
 from tests.server.http.framing.reference import read_requests, read_responses
 
@@ -75,6 +75,8 @@ def _check_early_end(expected, responses, recorder):
     count = len(recorder.requests)
     if len(responses) > count:
         assert expected[count].may_refuse_head, f"a valid request is refused: {expected[count].raw_head}"
+        return
+    if BARE_LF.search(expected[count].raw_head):
         return
     assert count, "the first request has no response"
     last, response = expected[count - 1], responses[-1]

@@ -39,6 +39,9 @@ EMPTY_LINES = b"\r\n"
 LONG_CHUNK_SIZE = re.compile(rb"(?:\r\n)?0{5}[0-9A-Fa-f]{16}")
 """RFC 9112, 7.1: a chunk size may have any number of digits. h11 takes 20, so it cannot judge what follows."""
 
+BARE_LF = re.compile(rb"(?<!\r)\n")
+"""RFC 9112, 2.2: a recipient need not take it for the end of a line. So we may still wait for the end of the head."""
+
 # Heads that h11 accepts and we may refuse.
 REFUSED_HEADS = {
     "RFC 9110, 9.1: a server need not know every method": rb"\A(?!(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) )",
@@ -46,7 +49,7 @@ REFUSED_HEADS = {
         rb"\A\S+ +(?! |(?:https?://[-.:\w]+)?/[^ #]* )"
     ),
     "RFC 9110, 15.6.6: a server may refuse a version": rb"\A\S+ +\S+ +(?! |HTTP/1\.[01]\r)",
-    "RFC 9112, 2.2: a recipient need not take a bare LF for the end of a line": rb"(?<!\r)\n",
+    "RFC 9112, 2.2: a recipient may refuse a bare LF": BARE_LF,
     "RFC 9112, 5.2: a server may refuse a folded line": rb"\n[ \t]",
     "RFC 9110, 5.5: control characters are invalid in a field": rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]",
     "RFC 9110, 8.6: a recipient may refuse a repeated length": (
