@@ -6,9 +6,11 @@ While there is no leader, or the leader hangs, the dashboard generates the ticks
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
+from starlette.responses import StreamingResponse
 
 from retinue.client.exchange import EVENTS, NotSent, Request, ResponseLost, parse_address
 from retinue.client.pool import AsyncEventStream
@@ -17,10 +19,9 @@ from retinue.dashboard.ticks import now_ms
 from retinue.errors import NotLeader, Overloaded
 from retinue.server.feed.events import Ability, HelloEvent, LiveEvent, NoteEvent, TickEvent, WriteEvent
 from retinue.server.feed.feed import TICK_S, VIEWERS, Viewer, encoded
-from retinue.server.http.responses import StreamResponse
 
 if TYPE_CHECKING:
-    from starlette.types import Receive, Scope, Send
+    from starlette.types import ASGIApp, Receive, Scope, Send
 
     from retinue.client.pool import Pools
     from retinue.dashboard.nodes import PolledNode, PolledNodes
@@ -62,14 +63,27 @@ class Events:
         """Whether there are viewers."""
         return bool(self._viewers)
 
-    def stream(self, *, authenticated: bool) -> StreamResponse:
+    def stream(self, *, authenticated: bool) -> ASGIApp:
         """Open an event stream for a new viewer. Raises `Overloaded`; viewers without the token are counted apart."""
         if list(self._viewers.values()).count(authenticated) >= VIEWERS:
             raise Overloaded(f"Too many viewers (limit {VIEWERS}): close a page.")
         self._nodes.poll_soon()
         # Only the leader knows its clients' permissions. Until its hello event has arrived, the viewer gets none.
         has_hello = self._hello is not None or self._nodes.leader is None
-        return _Stream(self._viewers, authenticated, encoded(self._hello_event(authenticated)) if has_hello else b"")
+        return partial(
+            self._send_stream, authenticated, encoded(self._hello_event(authenticated)) if has_hello else b""
+        )
+
+    async def _send_stream(self, authenticated: bool, first: bytes, scope: Scope, receive: Receive, send: Send) -> None:
+        """Send events until either side disconnects. A viewer that falls behind is dropped by cancelling this."""
+        task = asyncio.current_task()
+        assert task is not None
+        viewer = Viewer(task.cancel)
+        self._viewers[viewer] = authenticated
+        try:
+            await StreamingResponse(_chunks(first, viewer), media_type=EVENTS)(scope, receive, send)
+        finally:
+            del self._viewers[viewer]
 
     def action_started(self, name: str) -> None:
         """Record that an action on a node begins; `action_done` publishes it."""
@@ -190,35 +204,7 @@ class Events:
             viewer.send(chunk)
 
 
-class _Stream(StreamResponse):
-    """The event stream of one viewer, which is registered in `viewers` while the stream is open."""
-
-    def __init__(self, viewers: dict[Viewer, bool], authenticated: bool, first: bytes) -> None:
-        self._viewer = Viewer(self._drop)
-        self._authenticated = authenticated
-        self._viewers = viewers
-        self._sending: asyncio.Task[None] | None = None
-        super().__init__(self._chunks(first, self._viewer), media_type=EVENTS)
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Send events until either side disconnects."""
-        self._sending = asyncio.create_task(super().__call__(scope, receive, send))
-        self._viewers[self._viewer] = self._authenticated
-        try:
-            await asyncio.wait([self._sending])
-        finally:
-            del self._viewers[self._viewer]
-            self._drop()
-            del self._viewer, self._sending  # Both refer back to this response.
-
-    @staticmethod
-    async def _chunks(first: bytes, viewer: Viewer) -> AsyncGenerator[bytes]:
-        if first:
-            yield first
-        async for chunk in viewer.chunks():
-            yield chunk
-
-    def _drop(self) -> None:
-        """Abort the response, even if it is blocked on a chunk that the client does not read."""
-        if self._sending is not None:
-            self._sending.cancel()
+async def _chunks(first: bytes, viewer: Viewer) -> AsyncGenerator[bytes]:
+    yield first
+    async for chunk in viewer.chunks():
+        yield chunk

@@ -9,7 +9,7 @@ import pytest
 
 from retinue import Client
 from retinue.node.links.peers import UNAUTHENTICATED_LIMIT
-from retinue.server.http.connection import RESERVE_CONNECTIONS
+from retinue.server.http.connections import RESERVE_CONNECTIONS
 from tests.plumbing.tls.encrypted import CA, is_closed, plain, secure, settings_in, wait_for_leader
 from tests.serving import read_all, wait_until
 
@@ -80,7 +80,7 @@ def test_a_client_that_does_not_read_is_closed(fast_forward, tmp_path):
         client.put("large", "x" * 1_000_000)
     with secure(served.http.port) as connection:
         connection.sendall(b"GET /kv/large HTTP/1.1\r\nHost: localhost\r\n\r\n" * 30)
-        wait_until(lambda: served.http.app.limits.unread)
+        wait_until(lambda: served.http.app.connections.unread)
         wait_until(lambda: fast_forward.pass_time(300) or not served.http.connections)
 
 

@@ -90,7 +90,7 @@ def test_known_versions() -> None:
 def test_request_ids(alone: Served) -> None:
     assert make_request(alone).request_id() == ""
     assert make_request(alone, ("Idempotency-Key", "a-1")).request_id() == "a-1"
-    for text in ("", "a b", "x" * 256, "\u00e9", "a\t"):
+    for text in ("", "a b", "x" * 256, "\u00e9", "a\tb"):
         with pytest.raises(BadRequest):
             make_request(alone, ("Idempotency-Key", text)).request_id()
 

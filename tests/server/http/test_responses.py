@@ -4,7 +4,6 @@ import json
 
 import pytest
 from prometheus_client import generate_latest
-from starlette.responses import Response
 
 from retinue.errors import (
     BadRequest,
@@ -20,7 +19,7 @@ from retinue.errors import (
 )
 from retinue.plumbing.settings import Settings
 from retinue.server.http.requests import NodeRequest
-from retinue.server.http.responses import problem
+from retinue.server.http.responses import Response, problem
 from retinue.server.http.routes import ROUTES, HttpRoute
 from retinue.server.http.server import HttpServer
 from retinue.tokens import Role
@@ -29,7 +28,7 @@ from tests.serving import Client, Host, Served
 
 def test_fields_of_every_problem() -> None:
     response = problem(BadRequest("Send less."))
-    assert (response.status_code, response.media_type) == (400, "application/problem+json")
+    assert (response.status, response.media_type) == (400, "application/problem+json")
     assert json.loads(bytes(response.body)) == {
         "type": "urn:retinue:bad-request",
         "title": "Bad request",

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from prometheus_client.parser import text_string_to_metric_families
 
 from retinue import tokens
-from retinue.server.http.connection import RESERVE_CONNECTIONS
+from retinue.server.http.connections import RESERVE_CONNECTIONS
 from tests.server.resp.serving import encoded
 from tests.waiting import wait_until
 

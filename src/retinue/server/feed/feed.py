@@ -70,7 +70,7 @@ class Viewer:
     The callback `drop` closes the connection. It is called if the client does not read.
     """
 
-    def __init__(self, drop: Callable[[], None]) -> None:
+    def __init__(self, drop: Callable[[], object]) -> None:
         self._drop = drop
         self._waiting: list[bytes] = []
         self._unread_bytes = 0

@@ -3,12 +3,11 @@
 from typing import TYPE_CHECKING
 
 import msgspec
-from starlette.responses import Response
 
 from retinue.errors import NOT_WRITTEN, Conflict, DiskFull, DiskLowError
 from retinue.server.http.admin import read_document
 from retinue.server.http.members import checked_url
-from retinue.server.http.responses import JsonResponse
+from retinue.server.http.responses import JsonResponse, Response
 from retinue.server.http.schemas import validate
 
 if TYPE_CHECKING:

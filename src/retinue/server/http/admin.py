@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING
 
 from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
-from starlette.responses import Response
 
 from retinue.errors import Forbidden, InvalidValue, NotServing, SettingsError, Unauthorized, UnsupportedMediaType
 from retinue.node.status import reports as node_status
@@ -13,7 +12,7 @@ from retinue.node.status.reachability import check_links
 from retinue.plumbing.settings import NETWORK_FAULTS, by_own_names, named
 from retinue.server.http.live import page_file
 from retinue.server.http.openapi import describe
-from retinue.server.http.responses import JsonResponse
+from retinue.server.http.responses import JsonResponse, Response
 from retinue.server.http.schemas import (
     ConfigPatch,
     IndexResponse,

@@ -4,16 +4,15 @@ import logging
 from collections.abc import AsyncGenerator, Generator, Iterator
 from typing import TYPE_CHECKING
 
-from starlette.responses import Response, StreamingResponse
-
 from retinue.client.exchange import JSON_LINES
 from retinue.client.session import version_of
 from retinue.core.keyspace.collection import HASH
 from retinue.core.keyspace.table import TableReplaced
 from retinue.node.listings import next_page
 from retinue.server.backup.format import Encoder
-from retinue.server.http.responses import streamed
+from retinue.server.http.responses import Response
 from retinue.server.http.schemas import BackupQuery
+from retinue.server.http.streams import streamed
 
 if TYPE_CHECKING:
     from retinue.core.entries import Row
@@ -31,8 +30,6 @@ async def backup(request: NodeRequest) -> Response:
     query = request.query(BackupQuery)
     is_strong, min_version = query.get("read") != "local", version_of(query.get("min_version", ""))
     state = await request.node.backups.take(strong=is_strong, min_version=min_version)
-    if request.method == "HEAD":
-        return StreamingResponse(iter(()), media_type=JSON_LINES)
     return await streamed(request, _chunks(request, state), JSON_LINES)
 
 
@@ -55,7 +52,7 @@ async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[by
             yield chunk
     except TableReplaced:
         log.warning("A backup was aborted, because this node installed a snapshot: take it again.")
-        connection.transport.close()  # Closing keeps the client from taking the response for complete.
+        connection.close()  # Closing keeps the client from taking the response for complete.
         return
     yield encoder.trailer()
     if not connection.is_closing:

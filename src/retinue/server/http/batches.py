@@ -4,7 +4,6 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from msgspec import UNSET
-from starlette.responses import Response
 
 from retinue.core.entries import Change, Encoding, Kind
 from retinue.core.events import Condition
@@ -12,6 +11,7 @@ from retinue.errors import BadRequest, InvalidValue
 from retinue.server.http import expiry
 from retinue.server.http.receipts import receipt_body, receipt_response, submit, write_with_ttl
 from retinue.server.http.requests import LARGE_BODY_BYTES
+from retinue.server.http.responses import Response
 from retinue.server.http.schemas import BatchBody, BatchItem, PutQuery, validate
 from retinue.server.http.values import checked_key, sparing_collections, without_fraction
 

@@ -13,12 +13,10 @@ from retinue.plumbing import clock
 from retinue.server.feed.canvas import PAINTED
 from retinue.server.http.lists import PAGE_DEFAULT
 from retinue.server.http.live import abilities
-from retinue.server.http.responses import JsonResponse
+from retinue.server.http.responses import JsonResponse, Response
 from retinue.server.http.schemas import PAGE_LIMIT, Count, DatabaseQuery, Maybe, NodeRole
 
 if TYPE_CHECKING:
-    from starlette.responses import Response
-
     from retinue.server.http.requests import NodeRequest
 
 LONGEST_LISTS = 5

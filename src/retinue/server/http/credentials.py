@@ -5,12 +5,11 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import msgspec
 from msgspec import Meta
-from starlette.responses import Response
 
 from retinue.errors import NOT_WRITTEN, InvalidValue
 from retinue.plumbing.tls.identity import ca_hash, split_certificates
 from retinue.server.http.admin import read_document
-from retinue.server.http.responses import JsonResponse
+from retinue.server.http.responses import JsonResponse, Response
 from retinue.server.http.schemas import validate
 
 if TYPE_CHECKING:
@@ -100,9 +99,7 @@ async def create_token(request: NodeRequest) -> Response:
     message = "The token is shown only once; the cluster stores its hash."
     if behind:
         message += f" On {', '.join(behind)} it works only after catching up."
-    response = JsonResponse(CreatedToken("success", message, token, body.name, body.role, behind, *_destination(node)))
-    response.headers["cache-control"] = "no-store"
-    return response
+    return JsonResponse(CreatedToken("success", message, token, body.name, body.role, behind, *_destination(node)))
 
 
 async def revoke_token(request: NodeRequest) -> Response:

@@ -12,17 +12,17 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 from msgspec import UNSET
-from starlette.responses import Response
 
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.keyspace.table import TableReplaced
 from retinue.errors import BadRequest
 from retinue.node.listings import Pages, Selection, next_page
 from retinue.server.http.collections import count_of, type_of
-from retinue.server.http.keys import VARY, default_level, session_of
+from retinue.server.http.keys import default_level, session_of
 from retinue.server.http.left_out import keys_without_text
-from retinue.server.http.responses import LINES, JsonResponse, encode_json, streamed
+from retinue.server.http.responses import LINES, JsonResponse, Response, encode_json
 from retinue.server.http.schemas import PAGE_LIMIT, ItemAnswer, ListQuery, PageAnswer
+from retinue.server.http.streams import streamed
 from retinue.server.http.values import json_from_stored
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ async def _list(request: NodeRequest, *, reverse: bool) -> Response:
         response = await _stream(request, selection, query)
     else:
         response = JsonResponse(await _page(request, selection, {"limit": PAGE_DEFAULT} | query))
-    response.raw_headers.append(VARY)
+    response.headers["vary"] = "accept"
     return response
 
 
@@ -111,7 +111,7 @@ async def _stream(request: NodeRequest, selection: Selection, query: dict[str, A
         await node.wait_until_trusted(first.version)
         pages, version = await node.listings.stream(selection)
         response = await streamed(request, _chunks(request, pages, limit or sys.maxsize), LINES)
-    response.raw_headers.append((b"retinue-version", b"%d" % version))
+    response.headers["retinue-version"] = str(version)
     return response
 
 

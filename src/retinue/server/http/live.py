@@ -4,12 +4,11 @@ import mimetypes
 from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING
 
-from starlette.responses import Response
-
 from retinue.errors import Forbidden, RetinueError, Unauthorized
 from retinue.server.feed.assets import PAGE, PAGE_HEADERS
 from retinue.server.feed.feed import Viewer, encoded
-from retinue.server.http.responses import EventStreamResponse, error_event
+from retinue.server.http.responses import Response
+from retinue.server.http.streams import error_event, event_stream
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -32,7 +31,7 @@ async def events(request: NodeRequest) -> Response:
     is_admin = "config" in can
     feed.check_can_subscribe(is_admin=is_admin)
     viewer = Viewer(request.connection.transport.abort)
-    return EventStreamResponse(request, _events(request, viewer, can), feed.subscribe(viewer, is_admin=is_admin))
+    return event_stream(request, _events(request, viewer, can), feed.subscribe(viewer, is_admin=is_admin))
 
 
 async def _events(request: NodeRequest, viewer: Viewer, can: list[Ability]) -> AsyncGenerator[bytes]:

@@ -8,8 +8,6 @@ from contextlib import aclosing
 from itertools import accumulate
 from typing import TYPE_CHECKING
 
-from starlette.responses import Response
-
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.keyspace.names import PREFIX_LENGTH, TEXT_KEY_BYTES
 from retinue.errors import BadRequest, InvalidValue, TooLarge
@@ -17,7 +15,7 @@ from retinue.node.writes.numeric import PageDelete
 from retinue.server.http.collections import json_from_collection
 from retinue.server.http.lists import item_of, join_session
 from retinue.server.http.receipts import receipt_body
-from retinue.server.http.responses import JsonResponse
+from retinue.server.http.responses import JsonResponse, Response
 from retinue.server.http.schemas import (
     PAGE_LIMIT,
     CountAnswer,

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import msgspec
 from msgspec import Meta
 from msgspec.structs import asdict
-from starlette.responses import Response
 
 from retinue.core.quorum import is_member_name
 from retinue.errors import NOT_WRITTEN, InvalidValue
@@ -13,7 +12,7 @@ from retinue.node.status.tolerance import failures_survivable
 from retinue.plumbing.parsing import acknowledgements, node_url
 from retinue.plumbing.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, PORT_MAX, peer_address
 from retinue.server.http.admin import read_document
-from retinue.server.http.responses import JsonResponse
+from retinue.server.http.responses import JsonResponse, Response
 from retinue.server.http.schemas import validate
 
 if TYPE_CHECKING:

@@ -21,12 +21,11 @@ from retinue.node.listings import CHANGED_KEYS, PAGE_BYTES, ScanPage, Selection,
 from retinue.server.http.collections import type_of
 from retinue.server.http.left_out import keys_without_text
 from retinue.server.http.record_format import TOO_LARGE, Record, is_too_large, record_of
-from retinue.server.http.responses import JsonResponse, encode_json, streamed
+from retinue.server.http.responses import JsonResponse, Response, encode_json
 from retinue.server.http.schemas import IS_CHANGES, PAGE_LIMIT, Count, DatabaseQuery, Maybe, PageTime, PreviousVersion
+from retinue.server.http.streams import streamed
 
 if TYPE_CHECKING:
-    from starlette.responses import Response
-
     from retinue.node.node import Node
     from retinue.server.http.requests import NodeRequest
 

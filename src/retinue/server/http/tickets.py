@@ -5,14 +5,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 from msgspec import Meta
-from starlette.responses import Response
 
 from retinue.errors import Conflict
 from retinue.plumbing.tls.identity import ca_hash, split_certificates
 from retinue.plumbing.tls.secret_files import Rotation
 from retinue.server.http.admin import read_document
 from retinue.server.http.members import Label, checked_label, checked_url
-from retinue.server.http.responses import JsonResponse
+from retinue.server.http.responses import JsonResponse, Response
 from retinue.server.http.schemas import validate
 
 if TYPE_CHECKING:

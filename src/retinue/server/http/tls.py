@@ -6,10 +6,9 @@ from typing import TYPE_CHECKING
 
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
-from starlette.responses import Response
 
 from retinue.errors import BadRequest, NotFound
-from retinue.server.http.responses import last_response
+from retinue.server.http.responses import Response, last_response
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
@@ -23,7 +22,7 @@ async def ca_certificates(request: NodeRequest) -> Response:
     credentials = request.node.credentials
     if not credentials.tls:
         raise NotFound("This node has no CA, because it does not use TLS: set tls=true.")
-    return Response(credentials.ca_pem, media_type="text/plain")
+    return Response(credentials.ca_pem.encode(), media_type="text/plain")
 
 
 def plain_text_refusal() -> bytes:

@@ -9,15 +9,15 @@ from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING
 
 import msgspec
-from starlette.responses import Response
 
 from retinue.core.keyspace.collection import HASH
 from retinue.errors import BadRequest, NotServing, RetinueError
 from retinue.node.versions import check_cluster
 from retinue.server.http.collections import type_of
 from retinue.server.http.left_out import why_no_text
-from retinue.server.http.responses import EventStreamResponse, encode_json, error_event
+from retinue.server.http.responses import Response, encode_json
 from retinue.server.http.schemas import ChangeAnswer, Since, WatchQuery
+from retinue.server.http.streams import error_event, event_stream
 from retinue.server.http.values import json_from_stored
 from retinue.tokens import Role
 
@@ -37,7 +37,7 @@ async def watch(request: NodeRequest) -> Response:
         since = node.watches.position_in_history(prefix, since)
     since = await node.watches.begin(since)
     events = _events(request, prefix, since, node.cluster.cluster_id)
-    return EventStreamResponse(request, events, node.watches.watcher())
+    return event_stream(request, events, node.watches.watcher())
 
 
 def _last_event(request: NodeRequest, since: int | None) -> int | None:
