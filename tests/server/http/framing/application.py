@@ -1,12 +1,15 @@
 """An application that records its requests, behind our protocol. No other module here imports the server's parts."""
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from retinue.dashboard.asgi import serve_asgi
+from retinue.errors import RetinueError
 from retinue.plumbing.settings import Settings
-from retinue.server.http.asgi import serve_asgi
-from retinue.server.http.connection import Connections, HttpConnection
+from retinue.server.http.connection import HttpConnection
+from retinue.server.http.connections import Connections
 from tests.server.http.framing.network import TICK_S
 from tests.server.http.framing.reference import Request
 
@@ -70,10 +73,11 @@ class Recorder:
 async def _body(receive):
     """The whole body, or `None` if it is truncated or invalid."""
     body = b""
-    while (message := await receive())["type"] == "http.request":
-        body += message["body"]
-        if not message["more_body"]:
-            return body
+    with suppress(RetinueError):
+        while (message := await receive())["type"] == "http.request":
+            body += message["body"]
+            if not message["more_body"]:
+                return body
     return None
 
 

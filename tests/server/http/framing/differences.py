@@ -87,12 +87,11 @@ def for_h11(head):
     return re.sub(rb"(\r?\n\r?\n)\Z", rb"\r\nhost: h11\1", head)
 
 
-def place_of_header(pair):
-    """A key to sort headers by. RFC 9110, 5.3: their order matters only among the lines of one list.
-
-    `Idempotency-Key` is no list, and the application refuses a second one.
-    """
-    return pair if pair[0] == b"idempotency-key" else pair[:1]
+def combined(headers):
+    """The headers by name. RFC 9110, 5.3: a recipient may join the lines of one name with commas and spaces."""
+    names = {name for name, _ in headers}
+    joined = {name: b",".join(value for each, value in headers if each == name) for name in names}
+    return {name: re.sub(rb", *", b",", value) for name, value in joined.items()}
 
 
 def may_refuse_head(head):

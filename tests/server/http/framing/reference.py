@@ -9,7 +9,7 @@ import h11
 from tests.server.http.framing import differences
 
 _HEAD = re.compile(rb"(?s).*?\n\r?\n")
-_TARGET = re.compile(rb"(?:(?i:https?)://[^/?]+)?([^?]*)\??(.*)")
+_TARGET = re.compile(rb"(?:[A-Za-z]+://[^/?]*)?([^?]*)\??(.*)")
 _FRAMING = (b"content-length", b"transfer-encoding")
 
 
@@ -27,12 +27,12 @@ class Request:
     @property
     def head(self):
         """What two parsers must agree on. h11 rewrites the headers of the framing, whose effect is the body."""
-        headers = sorted((pair for pair in self.headers if pair[0] not in _FRAMING), key=differences.place_of_header)
+        headers = differences.combined([pair for pair in self.headers if pair[0] not in _FRAMING])
         return self.method, self.path, self.query, self.version, headers
 
     def lists(self, name, word):
         """Whether a header with this name has the word in its list."""
-        values = b",".join(value for each, value in self.headers if each == name)
+        values = differences.combined(self.headers).get(name, b"")
         return word in [each.strip(b" \t") for each in values.lower().split(b",")]
 
 
@@ -79,7 +79,8 @@ def read_requests(data):
 
 def _request_of(event):
     headers = [(name.removeprefix(differences.HIDDEN), value) for name, value in event.headers if name != b"host"]
-    return Request(event.method, *_TARGET.fullmatch(event.target).groups(), event.http_version, headers)
+    path, query = _TARGET.fullmatch(event.target).groups()
+    return Request(event.method, path or b"/", query, event.http_version, headers)
 
 
 def _read_body(parser, expected):
