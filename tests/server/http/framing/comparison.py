@@ -74,7 +74,10 @@ def _check_early_end(expected, responses, recorder):
     """We have served fewer requests than h11 sees. That needs one of the reasons in `differences`."""
     count = len(recorder.requests)
     if len(responses) > count:
-        assert expected[count].may_refuse_head, f"a valid request is refused: {expected[count].raw_head}"
+        follows_odd_chunks = count and expected[count - 1].may_refuse_body
+        assert expected[count].may_refuse_head or follows_odd_chunks, (
+            f"a valid request is refused: {expected[count].raw_head}"
+        )
         return
     if BARE_LF.search(expected[count].raw_head):
         return

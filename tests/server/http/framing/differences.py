@@ -99,7 +99,7 @@ def may_refuse_head(head):
 
 
 def may_refuse_chunks(framing):
-    """Whether we may refuse a chunked body that h11 accepts. `framing` is the body without its data.
+    """Whether we may refuse a chunked body that h11 accepts, or what follows it. `framing` lacks the body's data.
 
     RFC 9112, 7.1 has the grammar of extensions and trailers, which h11 hardly checks, and 7.1.1 lets a server limit
     them. RFC 9110, 6.5.1 forbids trailers that control the framing or the connection.
