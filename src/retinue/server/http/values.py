@@ -35,10 +35,12 @@ def parse_json(body: bytes, noun: str = "body") -> object:
     Their messages call the text `noun`.
     """
     # msgspec is three times as fast, but overlooks duplicate keys. A body has none if its document encodes back to it,
-    # as compact JSON does. That is not worth trying if the body begins with spaces between its tokens.
+    # apart from the spaces between its tokens. That is not worth trying with escapes that msgspec would not write.
     try:
-        if b'": ' not in body[:32] and msgspec.json.encode(document := msgspec.json.decode(body)) == body:
-            return document
+        if body.find(b"\\u") < 0:
+            compact = msgspec.json.encode(document := msgspec.json.decode(body))
+            if compact == body or compact == msgspec.json.format(body, indent=-1):
+                return document
     except ValueError, RecursionError:
         pass
     return _parse_with_checks(body, noun)
