@@ -1,6 +1,7 @@
 """Single commands and pipelines as workloads, and the types that describe a workload."""
 
 import hashlib
+import json
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
@@ -64,6 +65,14 @@ def _key(number: int, prefix: str = "key") -> str:
     return f"{prefix}:{number % KEYS:012}"
 
 
+def _http(line: str, body: str = "") -> Exchange:
+    """A request with the headers that curl sends."""
+    head = f"{line} HTTP/1.1\r\nHost: localhost\r\nUser-Agent: bench\r\nAccept: */*\r\n"
+    if body:
+        head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n"
+    return Exchange(f"{head}\r\n{body}".encode(), b"HTTP/1.1 200")
+
+
 def _put(number: int) -> Exchange:
     request = f"PUT /kv/{_key(number)} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(VALUE)}\r\n\r\n{VALUE}"
     return Exchange(request.encode(), b"HTTP/1.1 200")
@@ -109,4 +118,7 @@ COMMANDS = {
     ),
     "HSET and HGET, pipelines of 50": _together(1, _hset_and_hget, depth=50, repetitions=1),
     "HTTP PUT": _together(64, _put),
+    "HTTP PUT of JSON": _together(64, lambda n: _http(f"PUT /kv/{_key(n)}", json.dumps({"value": VALUE}))),
+    "HTTP POST /set": _together(64, lambda n: _http("POST /set", json.dumps({"key": _key(n), "value": VALUE}))),
+    "HTTP GET": _together(64, lambda n: _http(f"GET /kv/{_key(n)}")),
 }

@@ -31,6 +31,9 @@ BUDGETS = {
     "Celery job": {"leader": 1728, "follower": 218},
     "RQ job": {"leader": 6244, "follower": 1044},
     "HTTP PUT": {"leader": 71.6, "follower": 0.7},
+    "HTTP PUT of JSON": {"leader": 82.6, "follower": 0.7},
+    "HTTP POST /set": {"leader": 80.6, "follower": 0.7},
+    "HTTP GET": {"leader": 64.0, "follower": 0},
     "expiry": {"leader": 7.4, "follower": 2.1},
 }
 

@@ -58,7 +58,8 @@ def test_numbers_keep_their_value(number: str) -> None:
 
 @given(JSON_VALUES)
 def test_compact_and_spaced_json_give_the_same_document(value):
-    for body in msgspec.json.encode({"value": value}), json.dumps({"value": value}).encode():
+    spaced = json.dumps({"value": value}), json.dumps({"value": value}, indent=1, ensure_ascii=False)
+    for body in msgspec.json.encode({"value": value}), *map(str.encode, spaced):
         assert repr(parse_json(body)) == repr({"value": value})
 
 
@@ -150,6 +151,7 @@ def test_invalid_json_is_a_bad_request(body: bytes) -> None:
     "body",
     [
         b'{"value":1,"value":2}',
+        b'{"value": 1, "value": 1}\n',
         b'{"value":{"a":1,"\\u0061":2}}',
         b'[{"a":1,"a":1}]',
         b'{"value":' + b"9" * 5000 + b"}",

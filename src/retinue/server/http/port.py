@@ -61,6 +61,7 @@ class HttpPort:
         await asyncio.sleep(0)  # Their requests become orphans.
         for task in connections.orphans:
             task.cancel()
+        await asyncio.gather(*connections.orphans, return_exceptions=True)
 
     def abort_connections(self) -> None:
         """Close all connections at once, without a response."""

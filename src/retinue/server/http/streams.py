@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import AbstractContextManager, aclosing, nullcontext
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, final
 
 from retinue.errors import BadRequest, RetinueError
 from retinue.server.http.responses import EVENTS, WITHOUT_BODY, Response, encode_json
@@ -42,6 +42,7 @@ class ResponseWriter:
         self._connection.send_last(b"0\r\n\r\n" if self._is_chunked else b"")
 
 
+@final
 class StreamResponse(Response):
     """A response whose body is generated while it is sent. The context manager `during` is held meanwhile."""
 
