@@ -122,7 +122,11 @@ WITH_TLS = [
     ("get", 2, "required: KEY"),
     ("member lst", 2, "did you mean `retinue member list`?"),
 ]
-WITH_LOCAL_CLUSTER = [("nodes", "healthy"), ("proxy-url", "redis://127.0.0.1:"), ("status", "writes: accepted")]
+WITH_LOCAL_CLUSTER = [
+    ("nodes", "writes: accepted"),
+    ("proxy-url", "redis://127.0.0.1:"),
+    ("status", "writes: accepted"),
+]
 
 
 def test_every_short_subcommand_has_a_case():
