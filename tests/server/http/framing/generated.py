@@ -141,7 +141,7 @@ _persistent = ordinary_requests(may_close=False).map(lambda pair: pair[0])
 
 @st.composite
 def ordinary_streams(draw):
-    return b"".join(draw(st.lists(_ordinary, min_size=1, max_size=4)))
+    return draw(_persistent) + b"".join(draw(st.lists(_ordinary, min_size=1, max_size=3)))
 
 
 @st.composite
@@ -152,7 +152,9 @@ def odd_streams(draw):
 
 @st.composite
 def truncated_streams(draw):
-    return b"".join(draw(packets_of(draw(ordinary_streams())))[:-1])
+    """Ordinary requests, of which the last one lacks its end."""
+    last = draw(_ordinary)
+    return draw(st.just(b"") | _persistent) + last[: -draw(st.integers(1, 8) | st.integers(1, len(last)))]
 
 
 @st.composite

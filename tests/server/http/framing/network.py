@@ -1,6 +1,7 @@
 """A client and its socket on virtual time, so that a test decides when each packet arrives and is read."""
 
 import asyncio
+from contextlib import suppress
 from typing import NamedTuple
 
 from tests.fuzz.packets import splits
@@ -64,7 +65,9 @@ class Transport(asyncio.Transport):
     async def takes_input(self):
         """Wait while reading is paused, and say whether the socket is still open."""
         if not self._reading.is_set():
-            await asyncio.wait_for(self._reading.wait(), 30 * QUIET_S)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._reading.wait(), 30 * QUIET_S)
+            assert self._reading.is_set(), "the server does not resume reading"
         return not self._is_closing
 
     async def fall_silent(self):

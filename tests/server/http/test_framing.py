@@ -25,17 +25,20 @@ CAMPAIGN = pytest.param(scaled(20_000), marks=[pytest.mark.long, pytest.mark.tim
 CHUNKS = b"1\r\na\r\n0\r\n\r\n"
 
 
-def delivery_of(data):
-    return st.tuples(packets_of(data), st.sampled_from(PACES))
+def compare_in(packets, seed, handlers=HANDLERS):
+    """The seed picks the handlers and the pace evenly. Hypothesis would favour the first of each."""
+    data = b"".join(packets)
+    rng = random.Random(seed + data)
+    return compare(data, rng.choices(handlers, k=3), [(packets, rng.choice(PACES))])
 
 
 @pytest.mark.parametrize("examples", [pytest.param(100, id="sample"), CAMPAIGN])
 @pytest.mark.parametrize("kind", STREAMS)
 def test_generated_requests(kind, examples):
-    @given(STREAMS[kind], st.lists(st.sampled_from(HANDLERS), min_size=1, max_size=3), st.data())
+    @given(STREAMS[kind].flatmap(packets_of), st.binary(max_size=1))
     @settings(max_examples=examples)
-    def check(data, handlers, drawn):
-        compare(data, handlers, [drawn.draw(delivery_of(data))])
+    def check(packets, seed):
+        compare_in(packets, seed)
 
     check()
 
@@ -45,7 +48,7 @@ def test_generated_requests(kind, examples):
 def test_ordinary_requests_are_served_with_their_bodies(requests, drawn):
     """This does not rely on h11, nor on the list of what we may refuse."""
     data = b"".join(sent for sent, _ in requests)
-    served = compare(data, [Handler()], [drawn.draw(delivery_of(data))])
+    served = compare_in(drawn.draw(packets_of(data)), b"", [Handler()])
     assert [request.body for request in served] == [body for _, body in requests]
 
 
