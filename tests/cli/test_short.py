@@ -209,6 +209,7 @@ def test_a_node_serves_without_imports_even_if_the_environment_asks_for_lazy_one
             assert client.status()["role"] == "leader"
         with closing(redis.Redis("127.0.0.1", redis_port)) as client:
             assert client.hset("user", "name", "value") == 1
+            assert client.eval("return 1", 0) == 1
         assert (tmp_path / "imports").read_text().split()[len(at_start) :] == []
     finally:
         node.terminate()

@@ -38,13 +38,14 @@ def with_import_path(environment: Mapping[str, str]) -> dict[str, str]:
     """A copy of `environment` whose `PYTHONPATH` lets a child find the same retinue and dependencies as this program.
 
     The other entries of `sys.path` are left out: a module of the application must not hide one that a node needs.
+    The child imports eagerly, even if this program does not.
     """
     roots = {Path(__file__).parents[2], Path(psutil.__file__).parents[1], Path(os.__file__).parent}
     folders = [Path(entry).absolute() for entry in sys.path if os.access(entry, os.F_OK)]
     libraries = [folder for folder in folders if folder in roots or _has_distributions(folder)]
     entries = [*environment.get("PYTHONPATH", "").split(os.pathsep), *map(str, [*libraries, *sorted(roots)])]
     real_entries = (os.path.realpath(entry) for entry in entries if entry)
-    return {**environment, "PYTHONPATH": os.pathsep.join(dict.fromkeys(real_entries))}
+    return {**environment, "PYTHONPATH": os.pathsep.join(dict.fromkeys(real_entries)), "PYTHON_LAZY_IMPORTS": "normal"}
 
 
 def _has_distributions(folder: Path) -> bool:

@@ -13,6 +13,7 @@ import msgspec
 from retinue.core.origin import base_version
 from retinue.node.admin.keyring import fingerprint
 from retinue.node.driver.driver import Driver
+from retinue.plumbing.tls.envelope import decrypt, encrypt
 
 _PREFIX = "former-secrets/"
 
@@ -41,8 +42,6 @@ class FormerSecrets:
 
         The records that are encrypted with secrets which are out of use are dropped.
         """
-        from retinue.plumbing.tls.envelope import encrypt
-
         cluster_id, trusted, records = self._replica.cluster_id, self._credentials.trusted, self._records(metadata)
         if all(record.cluster_id != cluster_id for record in records):  # This is the first rotation since a recovery.
             records.insert(0, _Record(cluster_id, trusted))
@@ -61,8 +60,6 @@ def _key(secret: bytes) -> str:
 
 def _read(metadata: dict[str, str], secret: bytes) -> _Record | None:
     if text := metadata.get(_key(secret)):
-        from retinue.plumbing.tls.envelope import decrypt
-
         with suppress(ValueError, msgspec.MsgspecError):
             return msgspec.json.decode(decrypt(base64.b64decode(text), secret), type=_Record)
     return None

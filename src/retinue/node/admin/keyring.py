@@ -14,12 +14,12 @@ from retinue.core.quorum import is_member_name, number_of, owner_of
 from retinue.errors import Conflict, RetinueError
 from retinue.node.links.frames import RotationReply, RotationRequest, RotationStep
 from retinue.plumbing.tls import secret_files
+from retinue.plumbing.tls.envelope import Recipient
 from retinue.plumbing.tls.secret_files import Rotation
 
 if TYPE_CHECKING:
     from retinue.node.driver.driver import Driver
     from retinue.node.links.link import Link
-    from retinue.plumbing.tls.envelope import Recipient
 
 log = logging.getLogger(__name__)
 
@@ -115,8 +115,6 @@ class Keyring:
         link.reply(reply)
 
     async def _take_step(self, link: Link, request: RotationRequest) -> RotationReply:
-        from retinue.plumbing.tls.envelope import Recipient
-
         if request.step is RotationStep.REPORT:
             self._recipient = Recipient()
             return msgspec.structs.replace(self.state(), public_key=self._recipient.public_key)

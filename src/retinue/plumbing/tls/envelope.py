@@ -2,7 +2,6 @@
 
 Knowing the old secret and reading the link does not reveal the new one, because both ends make an X25519 key for this
 one message. The link's secret is mixed into the key, so that without TLS a man in the middle cannot substitute a key.
-`cryptography` is slow to import, so import this module late.
 """
 
 import secrets

@@ -2,8 +2,6 @@
 
 import asyncio
 import hashlib
-import subprocess
-import sys
 
 import pytest
 import redis
@@ -192,8 +190,3 @@ def test_keys_in_a_script_builds_the_index_and_works_with_it(start_leader, conne
     assert conn("EVAL", "return #redis.call('keys', 'k1999*')", 0) == b":11"
     wait_until(lambda: served.node.replica.log.rows.is_sorted, "the index")
     assert conn("EVAL", "redis.call('set', 'x1', 1) return redis.call('keys', 'x?')", 0) == b"*1\r\n$2\r\nx1"
-
-
-def test_a_node_does_not_import_lua_before_the_first_script():
-    code = "import sys, retinue.server.process; sys.exit('lupa' in sys.modules)"
-    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

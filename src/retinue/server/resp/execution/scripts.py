@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from retinue.node.writes.saved_scripts import SaveScripts
 from retinue.server.resp.execution.draft import Aborted, Draft
+from retinue.server.resp.lua import Sandbox, ScriptAborted
 from retinue.server.resp.protocol.replies import CommandError, bulk, error, read_only
 from retinue.tokens import Role
 
@@ -19,7 +20,6 @@ if TYPE_CHECKING:
     from retinue.node.node import Node
     from retinue.server.resp.client_state import ClientState
     from retinue.server.resp.commands import CommandSpec
-    from retinue.server.resp.lua import Sandbox
 
 CACHE_BYTES = 16 << 20
 SCRIPT_OVERHEAD_BYTES = 256
@@ -50,8 +50,6 @@ class Scripts:
 
     @cached_property
     def _sandbox(self) -> Sandbox:
-        from retinue.server.resp.lua import Sandbox  # Most nodes never need Lua.
-
         return Sandbox(self._limits)
 
     def __contains__(self, sha: bytes) -> bool:
@@ -70,8 +68,6 @@ class Scripts:
         draft.clock.is_for_reader = draft.client.role < Role.WRITE
         sha = _sha_of(source)
         if sha not in self._sources:
-            from retinue.server.resp.lua import ScriptAborted
-
             try:
                 self._sandbox.check(source, draft.clock)
             except ScriptAborted as past_limit:

@@ -60,6 +60,8 @@ _MODULES = (
     "globals",
     "run",
 )
+_SOURCES = [(resources.files(__package__) / f"{name}.lua").read_bytes() for name in _MODULES]
+"""Our Lua code. It is read at the start, because a deployment may delete the files of a running node."""
 _TOO_DEEP = (
     f"ERR The script returned tables nested more than {NESTING_LIMIT} deep and was stopped. Nothing was written: "
     "return a flatter table, without cycles."
@@ -124,8 +126,8 @@ class Sandbox:
             }
         )
         load = self._lua.globals()[b"loadstring"]
-        for name in _MODULES:
-            load((resources.files(__package__) / f"{name}.lua").read_bytes(), b"=sandbox")(shared)
+        for source in _SOURCES:
+            load(source, b"=sandbox")(shared)
         self._dump, self._store, self._add_inputs = shared[b"dump"], shared[b"store"], shared[b"add_inputs"]
         self._run, self._tidy = shared[b"run"], shared[b"tidy"]
 
