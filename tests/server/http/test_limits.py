@@ -195,3 +195,10 @@ def test_a_write_needs_free_disk_space(host, request, tmp_path):
     wait_until(lambda: served.node.cluster.is_disk_low and served("GET", "/kv/a").status == 404)
     refused = served("PUT", "/kv/a", b"a")
     assert (refused.status, refused.json()["outcome"]) == (503, "not_written")
+
+
+def test_the_conditions_of_a_batch_have_a_limit(alone):
+    for count, expected in ((1000, 200), (1001, 422)):
+        absent = {f"limits/absent/{number}": 0 for number in range(count)}
+        batch = {"writes": [{"key": "limits/batch", "value": 1}], "if_versions": absent}
+        assert alone("POST", "/batch", batch).status == expected
