@@ -1,20 +1,23 @@
 # One node. Dependencies are pinned by hash, and installed in a separate stage to keep build files out of the image.
-FROM python:3.14-slim AS packages
-COPY requirements/runtime.txt /build/
+FROM python:3.15-slim AS packages
+COPY requirements/runtime.txt requirements/swagger-ui.txt /build/
 # Some wheels include the sources of their compiled modules, which take over 15 MB.
 RUN python -m venv --without-pip /opt/retinue \
     && python -m pip --python /opt/retinue/bin/python install \
         --no-cache-dir --require-hashes --only-binary :all: -r /build/runtime.txt \
     && find /opt/retinue -type f -regex '.*[.]\(c\|pyx\|pxd\|pxi\)' -delete
+# Swagger UI for /docs, without the Flask that its package requires.
+RUN python -m pip install --root-user-action=ignore --no-cache-dir --no-deps --require-hashes --only-binary :all: \
+        --target /opt/retinue/src/retinue_assets -r /build/swagger-ui.txt
 COPY src/retinue /opt/retinue/src/retinue
 RUN /opt/retinue/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))' >/build/site-packages \
     && echo /opt/retinue/src >"$(cat /build/site-packages)/retinue.pth" \
-    && printf '#!/opt/retinue/bin/python\nimport sys\nfrom retinue.cli import main\n\nsys.exit(main())\n' \
+    && printf '#!/opt/retinue/bin/python\nimport sys\nfrom retinue.__main__ import run\n\nsys.exit(run())\n' \
         >/opt/retinue/bin/retinue \
     && chmod 755 /opt/retinue/bin/retinue \
     && chmod -R a+rX /opt/retinue
 
-FROM python:3.14-slim
+FROM python:3.15-slim
 # A named volume inherits the owner and mode of its mount point.
 RUN groupadd --system --gid 10001 retinue \
     && useradd --system --uid 10001 --gid retinue --no-create-home --shell /usr/sbin/nologin retinue \

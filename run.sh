@@ -40,7 +40,7 @@ export PIP_USER=0 PIP_DISABLE_PIP_VERSION_CHECK=1
 
 usage() {
     cat <<'TEXT'
-./run.sh SUBCOMMAND. Needs only Python. The first call sets up .venv, and fetches Python 3.14 if yours is 3.11 to 3.13.
+./run.sh SUBCOMMAND. Needs only Python. The first call sets up .venv, and fetches Python 3.15 if yours is 3.11 to 3.13.
 
   start [NODE]              start the local cluster, its dashboard and its Redis proxy in the background, or those
                             of their processes that are stopped
@@ -123,10 +123,10 @@ find_python() {
     fi
 }
 
-# Put the Python of .python-version into the checkout, unless it is there already.
+# Put Python 3.15 into the checkout, unless it is there already. PYTHON=python3.14 asks for that version instead.
 fetch_python() { # OLDER_PYTHON
-    local version tools=$fetched/tools
-    version=$(<"$checkout/.python-version")
+    local version=3.15 tools=$fetched/tools
+    [[ ${PYTHON:-} != python3.14 ]] || version=3.14
     [[ ! -f $fetched/place || $(<"$fetched/place") != "$version $fetched" ]] || return 0
     printf 'Fetching Python %s from conda-forge into %s, because %s is too old ...\n' "$version" "${fetched##*/}" "$1" >&2
     rm -rf "$fetched"
@@ -179,7 +179,7 @@ ensure_installed() { # REQUIREMENTS
 }
 
 install() { # REQUIREMENTS PYTHON
-    local site problems
+    local site problems target=()
     printf 'Setting up %s from %s ...\n' "${venv##*/}" "$1" >&2
     if ! has_environment; then
         # Create it atomically with the marker file `place`, so that it is recognised as ours even after a kill.
@@ -192,21 +192,25 @@ install() { # REQUIREMENTS PYTHON
             fail "$2 cannot create a virtual environment in $checkout: see above." 2
         }
     fi
+    site=$("$venv/bin/python" -Pc 'import sysconfig; print(sysconfig.get_path("purelib"))')
+    # Swagger UI goes where the wheel has it. There, pip does not miss the Flask that its package requires.
+    [[ $1 != requirements/swagger-ui.txt ]] || target=(--upgrade --target "$site/retinue_assets")
     # The lock files are complete. Resolving again would fail once a new release adds a dependency.
-    "$venv/bin/python" -Pm pip install --quiet --no-deps --require-hashes -r "$checkout/$1" >&2 || {
+    "$venv/bin/python" -Pm pip install --quiet --no-deps --require-hashes ${target[@]+"${target[@]}"} \
+        -r "$checkout/$1" >&2 || {
         has_wheels "$venv/bin/python" &&
             fail 'The packages could not be installed: see above. If it was the network, try again.'
         : >"$venv/place" # so that the next attempt chooses its Python again
         fail 'Some packages have no wheel for this Python, and could not be compiled: install Python 3.14 or 3.15.' 2
     }
     problems=$("$venv/bin/python" -Pm pip check) || fail "$1 is not complete for this Python: $problems"
-    site=$("$venv/bin/python" -Pc 'import sysconfig; print(sysconfig.get_path("purelib"))')
     printf '%s\n' "$checkout/src" >"$site/retinue-checkout.pth"
     wanted_stamp /dev/null >"$venv/place"
 }
 
 run_retinue() {
     ensure_installed requirements/runtime.txt
+    ensure_installed requirements/swagger-ui.txt
     case ${1:-} in
     check | lab | bench) ensure_installed requirements/lab.txt ;;
     esac
@@ -289,6 +293,7 @@ run_tests() {
     PIP_COMPILE=0 ensure_installed requirements/test.txt
     ensure_installed requirements/lab.txt
     ensure_installed requirements/runtime.txt
+    ensure_installed requirements/swagger-ui.txt
     export PATH=$venv/bin:$PATH
     cd "$checkout"
     if [[ -n $quick ]]; then

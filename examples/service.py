@@ -1,6 +1,7 @@
 """A web service that keeps all its state in retinue: flags, sessions, a rate limit, counters and transfers.
 
 ./run.sh start
+.venv/bin/pip install flask
 .venv/bin/flask --app examples/service.py run    # start as many as you like, each with its own --port
 
 curl -X POST -c cookies localhost:5000/login/alan

@@ -15,6 +15,7 @@ import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import psutil
 import pytest
@@ -126,6 +127,8 @@ def test_the_local_cluster_from_start_to_stop(shell: Shell) -> None:
     assert (config["write_quorum"], config["max_delay_ms"]) == (2, 1.5)
     assert client.request("GET", "/kv/color")["value"] == "blue"
     client.close()
+    with urlopen(f"{url}/docs/swagger-ui-bundle.js", timeout=60) as response:
+        assert b"SwaggerUIBundle" in response.read()
     assert "follower3: " in shell("logs").stdout
 
     status = shell.status()
@@ -241,6 +244,7 @@ def small_checkout(place: Path) -> Path:
     (entry,) = re.findall(r"^shtab==(?:.*\\\n)+.*\n", (ROOT / "requirements/runtime.txt").read_text(), re.MULTILINE)
     (place / "requirements").mkdir()
     (place / "requirements/runtime.txt").write_text(entry)
+    shutil.copy(ROOT / "requirements/swagger-ui.txt", place / "requirements")
     return place
 
 
@@ -300,6 +304,7 @@ def test_a_lock_file_installs_even_if_its_packages_gained_dependencies(tmp_path:
     (checkout / "src" / "retinue" / "__main__.py").write_text("print('hello')\n")
     library = write_wheel(tmp_path, "library", "Provides-Extra: more", "Requires-Dist: novelty; extra == 'more'")
     dependent = write_wheel(tmp_path, "dependent", "Requires-Dist: library[more]")
+    (checkout / "requirements/swagger-ui.txt").write_text(write_wheel(tmp_path, "pages", "Requires-Dist: flask"))
     packages = {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(tmp_path)}
     (checkout / "requirements/runtime.txt").write_text(dependent + library)
     done = Shell(checkout / "run.sh", tmp_path, **packages)("retinue")
@@ -371,7 +376,7 @@ def test_a_machine_with_an_older_python_fetches_a_newer_one_once(tmp_path: Path)
     if not older.exists():
         pytest.skip("needs the Python of Debian 12")
     checkout, tools = small_checkout(tmp_path / "a copy"), tmp_path / "bin"
-    for name in ".python-version", "requirements/python.txt", "requirements/fetch_python.py":
+    for name in "requirements/python.txt", "requirements/fetch_python.py":
         shutil.copy(ROOT / name, checkout / name)
     (checkout / "src/retinue/__main__.py").write_text("import shtab, sys\nprint('%d.%d' % sys.version_info[:2])\n")
     tools.mkdir()
@@ -380,11 +385,11 @@ def test_a_machine_with_an_older_python_fetches_a_newer_one_once(tmp_path: Path)
         (tools / Path(program).name).symlink_to(program)
     shell = Shell(checkout / "run.sh", tmp_path, PATH=tools)
 
-    offline = shell("retinue", PIP_NO_INDEX=1)
+    offline = shell("retinue", PIP_NO_INDEX=1, PYTHON="python3.14")
     assert offline.returncode == 1
-    assert "could not be fetched" in offline.stderr
+    assert "Python 3.14 could not be fetched" in offline.stderr
     done = shell("retinue")
-    assert done.stdout == (ROOT / ".python-version").read_text(), done.stderr
+    assert done.stdout == "3.15\n", done.stderr
     show_cas = "import os, ssl; print(os.path.realpath(ssl.get_default_verify_paths().cafile))"
     cas = {subprocess.check_output([each, "-c", show_cas], env={}) for each in (older, checkout / ".venv/bin/python")}
     assert len(cas) == 1
@@ -425,7 +430,8 @@ def test_a_fresh_copy_sets_itself_up_once_and_again_after_a_move(tmp_path: Path)
     ]
     outputs = [call.communicate(timeout=110) for call in calls]
     assert [(call.returncode, stdout) for call, (stdout, _) in zip(calls, outputs, strict=True)] == [(0, "hello\n")] * 2
-    assert sum("Setting up" in stderr for _, stderr in outputs) == 1
+    installed = re.findall(r"Setting up \S+ from requirements/(\S+)", "".join(stderr for _, stderr in outputs))
+    assert sorted(installed) == ["runtime.txt", "swagger-ui.txt"]
     moved = tmp_path / "moved"
     checkout.rename(moved)
     again = Shell(moved / "run.sh", tmp_path)("retinue")

@@ -14,7 +14,7 @@ jobs:
     timeout-minutes: 45
     container:
       # As root on Debian, .ci/run installs what the tests need. Some of them mount file systems, or create namespaces.
-      # run.sh fetches the Python of .python-version.
+      # run.sh fetches both Pythons.
       image: node:26-bookworm
       options: --init --privileged --volume /dev:/dev
     steps:

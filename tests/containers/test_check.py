@@ -62,13 +62,13 @@ def test_a_variant_gives_its_finding(tmp_path, seed, fault, language):
 
 
 def test_a_bad_project_spoils_only_its_own_row(tmp_path):
-    two = "services:\n  leader: {%s}\n  follower: {image: 'python:3.14-slim', command: sleep 600}\n"
+    two = "services:\n  leader: {%s}\n  follower: {image: 'python:3.15-slim', command: sleep 600}\n"
     projects = {
         "invalid": {"compose.yaml": "services: ["},
-        "unsafe": {"compose.yaml": two % "image: 'python:3.14-slim', privileged: true"},
-        "broken": {"compose.yaml": two % "build: .", "Dockerfile": "FROM python:3.14-slim\nRUN echo oh dear; false"},
-        "hanging": {"compose.yaml": two % "build: .", "Dockerfile": "FROM python:3.14-slim\nRUN sleep 600"},
-        "exiting": {"compose.yaml": two % "image: 'python:3.14-slim', command: python -c 1/0"},
+        "unsafe": {"compose.yaml": two % "image: 'python:3.15-slim', privileged: true"},
+        "broken": {"compose.yaml": two % "build: .", "Dockerfile": "FROM python:3.15-slim\nRUN echo oh dear; false"},
+        "hanging": {"compose.yaml": two % "build: .", "Dockerfile": "FROM python:3.15-slim\nRUN sleep 600"},
+        "exiting": {"compose.yaml": two % "image: 'python:3.15-slim', command: python -c 1/0"},
     }
     for name, files in projects.items():
         (tmp_path / name).mkdir()

@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.timeout(1500), pytest.mark.usefixtures("docker_engine"
 COMMAND = [sys.executable, "-m", "retinue", "check"]
 KINDS = (("ps", "--all"), ("volume", "ls"), ("network", "ls"), ("image", "ls"))
 TWO = "services:\n  leader: &node {%s}\n  follower: *node\n"
-BROKEN = "FROM python:3.14-slim\nRUN echo oh dear; false"
+BROKEN = "FROM python:3.15-slim\nRUN echo oh dear; false"
 
 
 @pytest.fixture(autouse=True)
@@ -104,7 +104,7 @@ def test_an_interrupted_class_resumes(tmp_path, scratch):
 
 def test_errors_have_their_logs_and_are_tried_again(tmp_path):
     write("broken", "build: .", BROKEN)
-    write("exiting", "image: 'python:3.14-slim', command: sh -c 'echo giving up; exit 3'")
+    write("exiting", "image: 'python:3.15-slim', command: sh -c 'echo giving up; exit 3'")
     write("prying", "build: ., env_file: ../marks.env")
     for _ in range(2):
         code, [broken, exiting, prying], _ = check("broken", "exiting", "prying")
@@ -117,7 +117,7 @@ def test_errors_have_their_logs_and_are_tried_again(tmp_path):
 
 def test_no_student_is_blamed_for_an_engine_that_stops(tmp_path, scratch, monkeypatch):
     for name in ("ann", "bob"):
-        write(name, "image: 'python:3.14-slim', command: python -c 1/0")
+        write(name, "image: 'python:3.15-slim', command: python -c 1/0")
     gone, real = tmp_path / "gone", shutil.which("docker")
     Path("docker").write_text(
         f'#!/bin/sh\n[ "$1" = start ] && touch {gone}\n[ -e {gone} ] && export DOCKER_HOST=unix://{gone}.sock\n'

@@ -8,7 +8,8 @@ and need not be remembered. A chosen id is in doubt only in the client that has 
 """
 
 import os
-from zlib import crc32
+
+from zlib_ng.zlib_ng import crc32
 
 from retinue.core.request_ids import AUTOMATIC_PREFIX, is_automatic
 from retinue.errors import UNKNOWN, QuorumTimeout, RetinueError

@@ -17,7 +17,8 @@ import re
 from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
-from zlib import crc32
+
+from zlib_ng.zlib_ng import crc32
 
 AUTOMATIC_PREFIX = "~auto~"
 AUTOMATIC_SPELLINGS = AUTOMATIC_PREFIX, f'"{AUTOMATIC_PREFIX}'

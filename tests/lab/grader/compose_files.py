@@ -3,7 +3,7 @@
 import json
 from dataclasses import dataclass
 
-IMAGE = "python:3.14-slim"
+IMAGE = "python:3.15-slim"
 FOLLOWER_COUNT = 5
 COMMANDS = {"python": ["python", "-I", "-S", "/app/server.py"], "perl": ["perl", "/app/server.pl"]}
 

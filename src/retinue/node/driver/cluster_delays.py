@@ -7,17 +7,17 @@ A node that leads or campaigns sends the cluster's delays with each ping, and a 
 with the pong. So a node that has restarted, or was cut off, learns them before it serves. Nothing is stored.
 """
 
-import zlib
 from collections.abc import Callable
 
 import msgspec
+from zlib_ng.zlib_ng import crc32
 
 from retinue.core.replica import Replica
 from retinue.node.links.network import DelayStamp, Network, NetworkPatch
 
 
 def _checksum(delays: NetworkPatch) -> int:
-    return zlib.crc32(msgspec.json.encode(delays))
+    return crc32(msgspec.json.encode(delays))
 
 
 class ClusterDelays:
