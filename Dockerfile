@@ -25,7 +25,7 @@ RUN groupadd --system --gid 10001 retinue \
 COPY --from=packages /opt/retinue /opt/retinue
 ENV PATH=/opt/retinue/bin:$PATH
 # The base image has no bytecode and a node cannot cache it. Compile now, or compiling would dominate its start time.
-RUN python -c 'import socket, retinue.cli, retinue.server.process, retinue.cli.role'
+RUN python -c 'import retinue.__main__, retinue.cli.role, retinue.server.process; retinue.cli.build_parser()'
 # Each container has its own /dev/shm, which is writable beside a read-only root, and empty at each start.
 ENV PYTHONDONTWRITEBYTECODE=1 \
     PYTHONUNBUFFERED=1 \
