@@ -29,7 +29,7 @@ async def serve_asgi(app: ASGIApp, connection: HttpConnection, head: Head) -> No
         "headers": list(head.headers.items()),
     }
     exchange = _Exchange(connection, head)
-    with suppress(ClientDisconnect):
+    with suppress(ClientDisconnect):  # Starlette's streams turn `ClientLeft` into this.
         await app(scope, exchange.receive, exchange.send)
     if connection.is_responding:
         connection.close()

@@ -21,9 +21,9 @@ class HttpPort:
     """Accepts `connections`, for a node or the dashboard. `tls` wraps the protocol of each one.
 
     uvloop accepts one connection per loop iteration. On a busy node an iteration can take 100 ms, so the last of 300
-    simultaneous clients would wait half a minute. This accepts all pending connections at once.
+    simultaneous clients would wait half a minute. So the port accepts all pending connections at once.
 
-    With `users`, a `Gate` accepts them instead.
+    With `users`, a `Gate` accepts the connections, and admits only those users.
     """
 
     def __init__(self, connections: Connections, users: Users | None, tls: Wrap = without_tls) -> None:

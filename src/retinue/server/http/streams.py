@@ -29,7 +29,7 @@ class ResponseWriter:
         self._is_chunked = self.has_body and "content-length" not in headers and self._head.version == "1.1"
         if self._is_chunked:
             headers = {**headers, "transfer-encoding": "chunked"}
-        self._connection.begin_stream(is_endless=self.has_body and headers.get("content-type", "").startswith(EVENTS))
+        self._connection.is_endless = self.has_body and headers.get("content-type", "").startswith(EVENTS)
         await self._connection.send_part(self._connection.encode_head(status, headers))
 
     async def send(self, data: bytes) -> None:

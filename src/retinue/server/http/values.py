@@ -24,6 +24,7 @@ DEPTH_LIMIT = 32
 _BRACES_AS_BRACKETS = bytes.maketrans(b"{}", b"[]")
 _NO_QUOTE_OR_BRACKET = bytes(byte for byte in range(256) if byte not in b'"[]{}')
 _SPACES = " \t\n\r"
+_SMALL_BYTES = 4096
 
 # Looking up an enum member on every request is slow.
 _BYTES, _RAW, _JSON = Encoding.BYTES, Encoding.RAW, Encoding.JSON
@@ -35,9 +36,10 @@ def parse_json(body: bytes, noun: str = "body") -> object:
     Their messages call the text `noun`.
     """
     # msgspec is three times as fast, but overlooks duplicate keys. A body has none if its document encodes back to it,
-    # apart from the spaces between its tokens. That is not worth trying with escapes that msgspec would not write.
+    # apart from the spaces between its tokens. A failed try costs time. So it is left out for escapes that msgspec
+    # would not write, and for a large body that begins with spaces between its tokens.
     try:
-        if body.find(b"\\u") < 0:
+        if body.find(b"\\u") < 0 and (len(body) <= _SMALL_BYTES or b'": ' not in body[:32]):
             compact = msgspec.json.encode(document := msgspec.json.decode(body))
             if compact == body or compact == msgspec.json.format(body, indent=-1):
                 return document
