@@ -7,6 +7,7 @@ import itertools
 import json
 import os
 import shutil
+import socket
 import ssl
 import subprocess
 
@@ -14,7 +15,7 @@ import pytest
 
 from retinue.plumbing.ports import free_ports
 from tests.client.test_proxy import is_listening
-from tests.waiting import wait_until
+from tests.waiting import until, wait_until
 
 TIMEOUT_S = 60
 PART_BYTES = 50_000
@@ -88,8 +89,14 @@ def with_httpx(url, steps, ca_file):
 def with_aiohttp(url, steps, ca_file):
     aiohttp, context = pytest.importorskip("aiohttp"), ssl.create_default_context(cafile=ca_file)
 
+    sockets = []
+
+    def new_socket(address):
+        sockets.append(socket.socket(*address[:3]))
+        return sockets[-1]
+
     async def connect():
-        return aiohttp.ClientSession(url, connector=aiohttp.TCPConnector(ssl=context))
+        return aiohttp.ClientSession(url, connector=aiohttp.TCPConnector(ssl=context, socket_factory=new_socket))
 
     async def parts(step):
         for part in _content(step):
@@ -108,6 +115,8 @@ def with_aiohttp(url, steps, ca_file):
                 yield runner.run(send(step))
         finally:
             runner.run(session.close())
+            # That does not wait for the TLS shutdown of connections that aiohttp has closed before.
+            runner.run(until(lambda: all(each.fileno() < 0 for each in sockets)))
 
 
 def with_fetch(url, steps, ca_file):
