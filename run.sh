@@ -95,6 +95,11 @@ runs_retinue() { # PYTHON
     "$1" -Pc 'import sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null
 }
 
+# Whether a Python is new enough, and is no substitute for a version that PYTHON names.
+is_wanted() { # PYTHON
+    runs_retinue "$1" && [[ ${PYTHON:-} != python3.1[45] || $1 == "$PYTHON" ]]
+}
+
 # The best Python of this machine. One that is too old for retinue can still fetch another.
 find_python() {
     local candidate without_venv='' older='' later='' from_uv
@@ -124,11 +129,11 @@ find_python() {
 }
 
 # Put Python 3.15 into the checkout, unless it is there already. PYTHON=python3.14 asks for that version instead.
-fetch_python() { # OLDER_PYTHON
+fetch_python() { # OTHER_PYTHON
     local version=3.15 tools=$fetched/tools
     [[ ${PYTHON:-} != python3.14 ]] || version=3.14
     [[ ! -f $fetched/place || $(<"$fetched/place") != "$version $fetched" ]] || return 0
-    printf 'Fetching Python %s from conda-forge into %s, because %s is too old ...\n' "$version" "${fetched##*/}" "$1" >&2
+    printf 'Fetching Python %s from conda-forge into %s, because %s is another version ...\n' "$version" "${fetched##*/}" "$1" >&2
     rm -rf "$fetched"
     "$1" -Pm venv "$tools" >&2 &&
         "$tools/bin/python" -Pm pip install --quiet --require-hashes -r "$checkout/requirements/python.txt" >&2 &&
@@ -167,7 +172,7 @@ ensure_installed() { # REQUIREMENTS
     # The lock is released when its process exits, so a killed call leaves no stale lock.
     exec 9>>"$checkout/.venv.lock"
     "$python" -Pc 'import fcntl; fcntl.flock(9, fcntl.LOCK_EX)' || fail 'The file .venv.lock cannot be locked.'
-    if ! runs_retinue "$python" && ! has_environment; then
+    if ! is_wanted "$python" && ! has_environment; then
         fetch_python "$python"
         python=$fetched/bin/python
     fi

@@ -370,6 +370,16 @@ def test_only_the_tests_that_are_named_run(tmp_path: Path) -> None:
     assert " passed in " in done.stdout.splitlines()[-1]
 
 
+def test_a_version_that_python_names_is_not_replaced_by_another(tmp_path: Path) -> None:
+    checkout, tools = small_checkout(tmp_path / "a copy"), tmp_path / "bin"
+    shutil.copy(ROOT / "requirements/python.txt", checkout / "requirements")
+    tools.mkdir()
+    tools_without_python(tools)
+    (tools / "python3").symlink_to(Path(sys.executable).resolve())
+    done = Shell(checkout / "run.sh", tmp_path, PATH=tools)("retinue", PIP_NO_INDEX=1, PYTHON="python3.15")
+    assert (done.returncode, "Python 3.15 could not be fetched" in done.stderr) == (1, True)
+
+
 @pytest.mark.timeout(300)
 def test_a_machine_with_an_older_python_fetches_a_newer_one_once(tmp_path: Path) -> None:
     older = Path("/usr/bin/python3.11")
