@@ -25,6 +25,8 @@ def lower_bounds() -> list[str]:
 
 @pytest.mark.parametrize("versions", ["lowest", "newest"])
 def test_the_main_job(tmp_path: Path, versions: str) -> None:
+    if versions == "lowest" and sys.version_info >= (3, 15):
+        pytest.skip("needs Python 3.14, because the lowest versions have no builds for a later one")
     run(sys.executable, "-m", "venv", tmp_path / "venv")
     wanted = [ROOT, *lower_bounds()] if versions == "lowest" else [f"{ROOT}[lab]"]
     run(tmp_path / "venv/bin/pip", "install", "--quiet", *wanted)
