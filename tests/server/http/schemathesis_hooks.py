@@ -14,6 +14,8 @@ from urllib.parse import urlsplit
 import schemathesis
 from schemathesis import Case, HookContext, Response
 
+import tests.server.http.schemathesis_quorums  # noqa: F401
+
 WAIT_S = 60.0
 LEADER = os.environ["RETINUE_TEST_LEADER"]
 
@@ -54,3 +56,4 @@ def after_call(context: HookContext, case: Case[Any], response: Response) -> Non
         request(LEADER, "PATCH", "/config", {"write_quorum": WRITE_QUORUM})
     elif (case.method, case.path) == ("POST", "/promote") and url != LEADER:
         request(LEADER, "POST", "/promote", {})
+        request(LEADER, "PUT", "/kv/healed?w=all", {"value": 1})  # Then each follower knows its leader.

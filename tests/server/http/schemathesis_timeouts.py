@@ -4,6 +4,8 @@ from contextlib import suppress
 
 import schemathesis
 
+import tests.server.http.schemathesis_quorums  # noqa: F401
+
 SHORTEST_MS = 10_000
 
 

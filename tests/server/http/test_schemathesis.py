@@ -57,6 +57,7 @@ hooks = "{hooks}"
 "query.timeout_ms" = 60000
 "query.min_version" = "{session}"
 "query.max_lag_ms" = 60000
+{more}
 """
 REMOVAL = "DELETE /members/{name}"
 OF_A_FOLLOWER = """
@@ -86,7 +87,7 @@ def fuzz(served: Served, config: str, directory: Path, effort: tuple[str, ...], 
     found = subprocess.run(
         [*command, *effort, f"{served.http.url}/openapi.json"],
         cwd=directory,
-        env=os.environ | {"RETINUE_TEST_LEADER": leader},
+        env=os.environ | {"RETINUE_TEST_LEADER": leader, "PYTHONPATH": str(Path(__file__).parents[3])},
         capture_output=True,
         text=True,
         check=False,
@@ -97,8 +98,10 @@ def fuzz(served: Served, config: str, directory: Path, effort: tuple[str, ...], 
 
 def fuzz_cluster(cluster: Cluster, served: Served, probe: str, directory: Path, effort: tuple[str, ...]) -> None:
     """Run schemathesis against a cluster member, then check that a write still reaches all nodes."""
-    session = cluster.leader("PUT", "/kv/first?w=all", {"value": 1}).json()["session"]
-    config = IN_A_CLUSTER.format(hooks=HOOKS, session=session) + WITHOUT.format(operation=probe)
+    first = cluster.leader("PUT", "/kv/first?w=all", {"value": 1}).json()
+    # As with min_version, a follower responds with 503 to a version that it does not have yet.
+    since = "" if served is cluster.leader else f'"query.since" = {first["version"]}'
+    config = IN_A_CLUSTER.format(hooks=HOOKS, session=first["session"], more=since) + WITHOUT.format(operation=probe)
     if served is cluster.leader:
         config += WITHOUT.format(operation=REMOVAL)
     fuzz(served, config, directory, effort, cluster.leader.http.url)

@@ -141,8 +141,10 @@ def _add_limits(components: Document, peers: tuple[str, ...] | None, batch_limit
     links |= {"properties": dict.fromkeys(peers, links["additionalProperties"]), "additionalProperties": False}
     # Some tools reject an empty enum, so a node without links allows only an empty list.
     patch["cut"] |= {"items": {"type": "string", "enum": list(peers)}} if peers else {"maxItems": 0}
-    for query in ("WriteQuery", "PutQuery", "RenewQuery"):
-        for choice in components[query]["properties"]["w"]["anyOf"]:
+    quorums = [components[query]["properties"]["w"] for query in ("WriteQuery", "PutQuery", "RenewQuery")]
+    quorums += [components["KeyAndValue"]["properties"][name]["anyOf"][0] for name in ("w", "quorum", "write_quorum")]
+    for quorum in quorums:
+        for choice in quorum["anyOf"]:
             if choice.get("type") == "integer":
                 choice["maximum"] = len(peers)
 
