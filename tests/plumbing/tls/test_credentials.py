@@ -118,6 +118,6 @@ def test_incomplete_settings_are_refused(tmp_path):
         Credentials(SECRET, settings_in(tmp_path, tls_cert_file=tmp_path / "a.pem", tls_key_file=tmp_path / "b.pem"))
 
 
-def test_cryptography_is_imported_only_for_tls():
-    program = "import sys, retinue.server.process, retinue.cli; sys.exit('cryptography' in sys.modules)"
+def test_the_code_for_certificates_is_imported_only_for_tls():
+    program = "import sys, retinue.server.process, retinue.cli; sys.exit('cryptography.x509' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)

@@ -174,7 +174,7 @@ def test_a_node_with_tls_forwards_nothing_in_plain_text(encrypted, alone, host):
         try:
             await forwarder._pool_for(url).request("DELETE", "/kv/k")
         finally:
-            await forwarder.close()
+            forwarder.close()
 
     with pytest.raises(NotSent, match="does not speak TLS"):
         host.run(forward(alone.http.url))

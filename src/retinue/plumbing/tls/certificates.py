@@ -1,7 +1,7 @@
 """Certificates: the CA that a peer secret determines, and the node certificates that it signs.
 
 Every byte of the CA certificate follows from the secret, so all nodes have the same one without exchanging it. Clients
-pin its hash: never change how it is built. `cryptography` is slow to import, so import this module only with TLS on.
+pin its hash: never change how it is built. `x509` is slow to import, so import this module only with TLS on.
 """
 
 import ipaddress
