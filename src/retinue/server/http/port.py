@@ -52,11 +52,12 @@ class HttpPort:
                 connections.refresh_date()
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(self.stopping.wait(), 1)
-        due_s = loop.time() + grace_s
-        while (connections.open or connections.orphans or self._accepting) and loop.time() < due_s:
-            for connection in list(connections.open):
-                connection.shutdown()
-            await asyncio.sleep(STOP_POLL_S)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(grace_s):
+                while connections.open or connections.orphans or self._accepting:
+                    for connection in list(connections.open):
+                        connection.shutdown()
+                    await asyncio.sleep(STOP_POLL_S)
         self.abort_connections()
         await asyncio.sleep(0)  # Their requests become orphans.
         for task in connections.orphans:
